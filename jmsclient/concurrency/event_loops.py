@@ -41,6 +41,10 @@ class PrivateLoop:
         self._tasks = tasks
         self.thread = threading.Thread(target=self._run, name=f"jmsclient-{name}-loop", daemon=True)
 
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
+
     def call_soon(self, call: Callable[[], object]) -> None:
         """Schedule `call` on the loop. Raises IllegalStateError if the loop is closed."""
         try:

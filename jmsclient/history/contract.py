@@ -10,11 +10,11 @@ This module also exports the names of `ids`, `results` and `tokens`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from itertools import islice
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Literal, Self
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.deprecated import forward_deprecated_names
@@ -51,6 +51,7 @@ __all__ = [
     "ParkedMessage",
     "SOURCES",
     "Sent",
+    "TransactionStyle",
     "as_completions",
     "stored_id_from_listing",
     "new_token",
@@ -63,6 +64,8 @@ OPERATION_TIMEOUT = 2.0
 """The default time limit of one call to a store, in seconds (TR-49)."""
 Completions = Complete | Sequence[Complete] | None
 """The entries that a handler's transaction completes: one, those of a batch, or none."""
+TransactionStyle = Literal["plain", "async", "Session", "AsyncSession"]
+"""How a handler uses its transaction: a connection in a plain or an async function, or one of SQLAlchemy's sessions."""
 
 
 def as_completions(completion: Completions) -> Sequence[Complete]:
@@ -77,6 +80,8 @@ class DocumentHistory(ABC):
     """Whether entries outlive the process. Only a durable history can park messages."""
     transactional: bool = False
     """Whether an entry can be completed in a handler's transaction."""
+    transaction_styles: Collection[TransactionStyle] = ("plain",)
+    """The kinds of handler that `transaction` can serve."""
     batch_transactions: bool = False
     """Whether `transaction` also accepts a sequence of completions, as a trigger with `batch` requires."""
     namespace: str = "default"

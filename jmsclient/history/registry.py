@@ -137,6 +137,7 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
         return psycopg.connect(conninfo.make_conninfo(**settings), prepare_threshold=None)
 
     history = SqlHistory(connect, namespace=namespace, operation_timeout=operation_timeout)
+    history.transaction_styles = ("plain", "async")
     history.display_url = without_secrets(url)
     return history
 

@@ -49,7 +49,7 @@ class ParkedMessage:
 class HistoryTransaction:
     """The database transaction in which a handler's work and its history entry commit together.
 
-    A handler requests it by annotation, uses it only on its own thread, and neither commits nor rolls back. The worker commits
+    A handler requests it by annotation, uses it only during its call, and neither commits nor rolls back. The worker commits
     after the handler returns, and rolls back if the handler raises or another owner has claimed the message.
     """
 
@@ -57,7 +57,7 @@ class HistoryTransaction:
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        """The DB-API or SQLAlchemy connection for the handler's work."""
+        """The DB-API or SQLAlchemy connection for the handler's work. An `async def` handler gets an `AsyncConnection`."""
 
 
 def _do_nothing() -> None:

@@ -30,8 +30,8 @@ class Outbox:
     """Stores messages in your database transaction, so that they are sent if and only if it commits. Thread-safe.
 
     Args:
-        database: How the relay reaches the database: a `postgresql://…`, `mysql://…` or `sqlite:PATH` URL, a SQLAlchemy Engine, a
-            function that returns a driver's connection, or a `SqlHistory`. A process that only sends can omit it.
+        database: How the relay reaches the database: a `postgresql://…`, `mysql://…` or `sqlite:PATH` URL, a SQLAlchemy Engine or
+            AsyncEngine, a function that returns a driver's connection, or a `SqlHistory`. A process that only sends can omit it.
         namespace: Separates applications that share the database. Default: the `SqlHistory`'s, else the setting `namespace`.
 
     Raises:
@@ -46,8 +46,6 @@ class Outbox:
             raise ConfigurationError(f"namespace={namespace!r}: expected a non-empty name, and with a history, that history's")
         if isinstance(database, str):
             database = open_database(database, self.namespace)
-        elif hasattr(database, "sync_engine"):
-            raise ConfigurationError("the outbox's relay cannot use an AsyncEngine: pass the database's URL or a blocking Engine")
         elif database is not None and not self._is_history_borrowed:
             database = SqlHistory(database, namespace=self.namespace)
         self._history: DocumentHistory | None = database

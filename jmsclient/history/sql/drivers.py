@@ -17,6 +17,7 @@ DRIVERS = {
     "sqlite3": "sqlite",
     "psycopg": "postgresql",
     "psycopg2": "postgresql",
+    "asyncpg": "postgresql",
     "pymysql": "mysql",
     "MySQLdb": "mysql",
 }
@@ -79,8 +80,10 @@ def database_of(connection: Any) -> str:
 @lru_cache(maxsize=32)
 def driver_name(connection_class: type) -> str | None:
     """Return the supported driver that a class of connections belongs to, or None."""
+    if hasattr(connection_class, "view_of"):  # a blocking view of an async connection
+        return str(connection_class.view_of)
     packages = (base.__module__.partition(".")[0] for base in connection_class.__mro__)
-    return next((name for name in packages if name in DRIVERS), None)
+    return next((name for name in packages if name in DRIVERS and name != "asyncpg"), None)  # asyncpg needs a view
 
 
 def raw_connection(connection: Any) -> Any:
@@ -116,7 +119,7 @@ def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any]
     raw, script = raw_connection(connection), "; ".join(statements).replace("?", "%s")
     if raw is not connection and not connection.in_transaction():
         connection.begin()  # otherwise SQLAlchemy's commit() would do nothing
-    if driver_of(raw) == "psycopg2":
+    if driver_of(raw) != "psycopg":
         return run(raw, script, values).rows
     psycopg = sys.modules["psycopg"]
     with psycopg.ClientCursor(raw, row_factory=psycopg.rows.tuple_row) as cursor:
@@ -135,7 +138,7 @@ def _required_settings(driver: str) -> dict[str, Any]:
     if driver == "psycopg":
         psycopg = sys.modules[driver]
         return {"row_factory": psycopg.rows.tuple_row, "cursor_factory": psycopg.Cursor, "prepare_threshold": None}
-    return {"row_factory": None, "text_factory": str} if driver == "sqlite3" else {"cursor_factory": None}
+    return {"sqlite3": {"row_factory": None, "text_factory": str}, "psycopg2": {"cursor_factory": None}}.get(driver, {})
 
 
 def _execute(connection: Any, statement: str, values: Sequence[Any]) -> Result:
@@ -154,6 +157,8 @@ def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
     """Return the exception classes that the connection can raise. The driver's base error comes first."""
     if hasattr(connection, "exec_driver_sql"):  # after a disconnect, SQLAlchemy has no driver connection to inspect
         return (connection.dialect.dbapi.Error, OSError, sys.modules["sqlalchemy.exc"].SQLAlchemyError)
+    if hasattr(connection, "view_of"):
+        return tuple(connection.errors)
     return (sys.modules[driver_of(connection)].Error, OSError)
 
 

@@ -13,15 +13,15 @@ Setting the label also does not start the handler's snapshot, as a query would.
 from __future__ import annotations
 
 import hashlib
-import sys
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, NamedTuple, Protocol
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.sql.drivers import IN_FAILED_TRANSACTION, IN_TRANSACTION, Transaction, run
+from jmsclient.history.sql.activity import activity_of, has_unread_data
+from jmsclient.history.sql.drivers import Transaction, run
 from jmsclient.history.sql.postgresql import idle_timeout
 from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
@@ -35,14 +35,6 @@ _SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
 _SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
     WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
-_STREAMING_GENERATOR_NAMES = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
-"""The names of psycopg's generators for `stream`, `copy` and `executemany`.
-
-They occupy the connection while the handler consumes or produces rows. The server may then be idle for a long time, and the monitor
-cannot send a ping.
-"""
-
-Steps = Generator[Any, Any, Any]
 
 
 class MonitorContext(NamedTuple):
@@ -88,7 +80,7 @@ def check_standby(connection: Any, age: float) -> None:
 
 
 class TransactionMonitor:
-    """Watches one transaction on a psycopg connection. It starts a thread only if the transaction is slow.
+    """Watches one transaction on a PostgreSQL connection. It starts a thread only if the transaction is slow.
 
     `reading` lends another connection, and `limit` is the time in seconds within which a live server responds. `unblock` is called
     while the handler waits for a lock.
@@ -112,10 +104,8 @@ class TransactionMonitor:
         self._watchdog = watchdog
         self._reading = reading
         self._unblock = unblock
-        self._wait = raw.wait
+        self._activity = activity_of(raw)
         self._idle_timeout = idle_timeout(lease + limit)
-        self._waiting_since: float | None = None
-        """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
         # This lock is held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.
         self._lock = threading.Lock()
         self._watching = True
@@ -124,55 +114,13 @@ class TransactionMonitor:
     def watching(self) -> Iterator[None]:
         """Monitor the transaction for the duration of the `with` block, in which the caller runs the handler."""
         timer = self._watchdog.after(TICK, self._start)
-        # Wrap `wait`, through which all of psycopg's I/O goes. The connection's status is the same whether the handler is waiting
-        # for the server or is slow to read its rows.
-        self._raw.wait = lambda steps, *args, **options: self._wait(self._tracked(steps), *args, **options)
         try:
-            yield
+            with self._activity.tracking():
+                yield
         finally:
             self._watchdog.cancel(timer)
-            vars(self._raw).pop("wait", None)
             with self._lock:
                 self._watching = False
-
-    def _tracked(self, steps: Steps) -> Steps:
-        """Run one of psycopg's I/O generators, and record in `_waiting_since` when it began to wait for the server.
-
-        psycopg resumes the generator with a true value whenever the socket is ready.
-        """
-        if getattr(steps, "__name__", "") in _STREAMING_GENERATOR_NAMES:
-            steps = self._without_idle_timeout(steps)
-        try:
-            wait_event = next(steps)
-            while True:
-                self._waiting_since = self._waiting_since or time.monotonic()
-                if ready := (yield wait_event):
-                    self._waiting_since = None
-                wait_event = steps.send(ready)
-        except StopIteration as end:
-            return end.value
-        finally:
-            self._waiting_since = None
-
-    def _without_idle_timeout(self, steps: Steps) -> Steps:
-        """Disable the idle timeout until the next ping, and then run `steps`."""
-        if self._raw.pgconn.pipeline_status:
-            self._stop_timer_in_pipeline()
-        elif self._raw.pgconn.transaction_status == IN_TRANSACTION:
-            yield from self._execute(idle_timeout(0))
-        return (yield from steps)
-
-    def _stop_timer_in_pipeline(self) -> None:
-        """Send a flush request, which stops the server's idle timer until psycopg's pipeline next syncs.
-
-        A query cannot be used for this, because it would consume the handler's results.
-        """
-        self._raw.pgconn.send_flush_request()
-        self._raw.pgconn.flush()
-
-    def _execute(self, statement: str) -> Steps:
-        self._raw.pgconn.send_query(statement.encode())
-        yield from sys.modules["psycopg.generators"].execute(self._raw.pgconn)
 
     def _start(self) -> None:
         with suppress(RuntimeError):  # the interpreter is exiting
@@ -181,7 +129,7 @@ class TransactionMonitor:
     def _run(self) -> None:
         pinged_at = confirmed_at = time.monotonic()
         while self._watching:
-            now, waiting_since = time.monotonic(), self._waiting_since
+            now, waiting_since = time.monotonic(), self._activity.waiting_since
             if waiting_since is None:
                 if now >= pinged_at + self._lease / 4 and self._ping():
                     pinged_at = now
@@ -192,7 +140,7 @@ class TransactionMonitor:
                 except HistoryUnavailableError:
                     alive = now < last_alive_at + max(self._lease, UNREACHABLE_TIMEOUT)
                 with self._lock:
-                    if not alive and self._watching and self._waiting_since == waiting_since:
+                    if not alive and self._watching and self._activity.waiting_since == waiting_since:
                         disconnect(self._raw)
             time.sleep(TICK)
 
@@ -208,21 +156,11 @@ class TransactionMonitor:
             if waits:
                 return True
             time.sleep(TICK)
-        return self._waiting_since != waiting_since
+        return has_unread_data(self._raw) or self._activity.waiting_since != waiting_since
 
     def _ping(self) -> bool:
         """Restart the server's idle timer. Return False if the handler is using the connection."""
-        raw, pgconn = self._raw, self._raw.pgconn
-        # Errors are ignored here, because the handler's next statement fails with them too.
-        with self._lock, suppress(HistoryUnavailableError, OSError, sys.modules["psycopg"].Error):
-            if not (self._watching and raw.lock.acquire(blocking=False)):
-                return False
-            try:
-                if pgconn.pipeline_status:
-                    self._stop_timer_in_pipeline()
-                elif (status := pgconn.transaction_status) in (IN_TRANSACTION, IN_FAILED_TRANSACTION):
-                    with self._watchdog.limit(raw, max(self._response_timeout, self._lease / 4)):
-                        self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self._idle_timeout))
-            finally:
-                raw.lock.release()
+        time_limit = self._watchdog.limit(self._raw, max(self._response_timeout, self._lease / 4))
+        with self._lock, suppress(HistoryUnavailableError):  # the handler's next statement fails too
+            return self._watching and self._activity.ping(self._idle_timeout, time_limit)
         return True

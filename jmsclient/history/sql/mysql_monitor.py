@@ -15,6 +15,7 @@ from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.failures import mysql_error_number
+from jmsclient.history.sql.activity import has_unread_data
 from jmsclient.history.sql.drivers import errors_of, run
 from jmsclient.history.sql.monitor import UNREACHABLE_TIMEOUT, MonitorContext
 from jmsclient.history.sql.watchdog import TICK, disconnect
@@ -47,6 +48,33 @@ def terminate(connection: Any, labels: Sequence[str]) -> None:
                 raise
 
 
+class QueryActivity:
+    """Records when a handler waits for the server on a blocking MySQL driver."""
+
+    def __init__(self, raw: Any) -> None:
+        self._raw = raw
+        self.waiting_since: float | None = None
+        """The time at which the handler sent the statement that it is waiting for, or None."""
+
+    @contextmanager
+    def tracking(self) -> Iterator[None]:
+        """Keep `waiting_since` up to date during the block."""
+        query = self._raw.query  # the cursors of all drivers send their statements through this method
+
+        def tracked_query(*args: Any, **options: Any) -> Any:
+            self.waiting_since = time.monotonic()
+            try:
+                return query(*args, **options)
+            finally:
+                self.waiting_since = None
+
+        self._raw.query = tracked_query
+        try:
+            yield
+        finally:
+            vars(self._raw).pop("query", None)
+
+
 class MysqlMonitor:
     """Disconnects a handler that waits for a statement which the server is not running. Only a slow handler starts a thread."""
 
@@ -54,8 +82,7 @@ class MysqlMonitor:
         self._raw = raw
         self._label = label
         self._context = context
-        self._waiting_since: float | None = None
-        """The time at which the handler sent the statement that it is waiting for, or None."""
+        self._activity = raw if hasattr(raw, "view_of") else QueryActivity(raw)
         self._lock = threading.Lock()  # held while disconnecting, so that this never happens after the handler has returned
         self._watching = True
 
@@ -63,21 +90,11 @@ class MysqlMonitor:
     def watching(self) -> Iterator[None]:
         """Monitor the transaction for the duration of the `with` block, in which the caller runs the handler."""
         timer = self._context.watchdog.after(self._context.limit, self._start)
-        query = self._raw.query  # the cursors of all drivers send their statements through this method
-
-        def tracked_query(*args: Any, **options: Any) -> Any:
-            self._waiting_since = time.monotonic()
-            try:
-                return query(*args, **options)
-            finally:
-                self._waiting_since = None
-
-        self._raw.query = tracked_query
         try:
-            yield
+            with self._activity.tracking():
+                yield
         finally:
             self._context.watchdog.cancel(timer)
-            vars(self._raw).pop("query", None)
             with self._lock:
                 self._watching = False
 
@@ -88,14 +105,14 @@ class MysqlMonitor:
     def _run(self) -> None:
         checked_at = 0.0
         while self._watching:
-            now, waiting_since = time.monotonic(), self._waiting_since
+            now, waiting_since = time.monotonic(), self._activity.waiting_since
             if waiting_since is not None and now >= (last_alive_at := max(waiting_since, checked_at)) + self._context.limit:
                 try:
                     alive, checked_at = self._is_alive(), now
                 except HistoryUnavailableError:
                     alive = now < last_alive_at + max(self._context.lease, UNREACHABLE_TIMEOUT)
                 with self._lock:
-                    if not alive and self._watching and self._waiting_since == waiting_since:
+                    if not alive and self._watching and self._activity.waiting_since == waiting_since:
                         disconnect(self._raw)
             time.sleep(TICK)
 
@@ -105,4 +122,4 @@ class MysqlMonitor:
             alive = bool(run(connection, _IS_RUNNING, (self._label, self._context.limit)).rows)
         if alive:  # the statement may be waiting for a dead worker's lock
             self._context.unblock()
-        return alive
+        return alive or has_unread_data(self._raw)

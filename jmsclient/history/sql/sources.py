@@ -19,6 +19,7 @@ from typing import Any
 
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.history.contract import TransactionStyle
 from jmsclient.history.failures import (
     ConnectionsExhaustedError,
     DatabaseDisconnectedError,
@@ -51,7 +52,7 @@ IDLE_TIMEOUT = 5.0
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
 
-def _connect_error(error: Exception) -> HistoryUnavailableError:
+def connect_error(error: Exception) -> HistoryUnavailableError:
     """Return the history error for a failed connection attempt.
 
     Drivers quote a connection string that they cannot parse. If the text may contain such a string, both the text and the cause are
@@ -87,6 +88,9 @@ class SqlSource(ABC):
 
     Connecting, rolling back and a handler's commit each take at most `limit` seconds.
     """
+
+    styles: tuple[TransactionStyle, ...] = ("plain",)
+    """The kinds of handler that can use the connections."""
 
     def __init__(self, watchdog: Watchdog, limit: float) -> None:
         self._watchdog = watchdog
@@ -134,6 +138,14 @@ class SqlSource(ABC):
         else:
             self._discard(connection, raw, reusable=False)
 
+    @contextmanager
+    def lend_async(self, connection: Any) -> Iterator[Any]:
+        """Yield the connection through which an async handler uses the open transaction of a psycopg connection."""
+        from jmsclient.history.sql.psycopg_twins import async_twin, shared
+
+        with shared(connection, twin := async_twin(connection)):
+            yield twin
+
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
         self._connect_threads.shutdown(TICK)
@@ -149,7 +161,7 @@ class SqlSource(ABC):
         waited = 0.0
         while (connection := self._take(keep_spare=for_handler and bool(self._handler_connections or not waited))) is None:
             try:
-                if (connection := self._open_in_time()) is not None:
+                if (connection := self._open_in_time(for_handler=for_handler)) is not None:
                     break
             except ConnectionsExhaustedError:
                 if waited >= self._time_limit / 2:
@@ -161,7 +173,7 @@ class SqlSource(ABC):
     def _reset_after_fork(self) -> None:
         self._process, self._connect_threads = os.getpid(), _connector_pool()
 
-    def _open_in_time(self) -> Any | None:
+    def _open_in_time(self, *, for_handler: bool) -> Any | None:
         """Run `_open` on another thread with a timeout, because the application's function or engine cannot be interrupted."""
         attempt: futures.Future[Any] = futures.Future()
         context = contextvars.copy_context()
@@ -295,7 +307,7 @@ class DriverSource(SqlSource):
         try:
             connection = self._connect_function()
         except Exception as error:  # noqa: BLE001  # the application's function may raise any error
-            raise _connect_error(error)  # noqa: B904  # `_connect_error` sets the cause
+            raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
         self._is_sqlite = driver_of(connection) == "sqlite3"
         if not self._is_sqlite:
             with self._watchdog.limit(connection, self._time_limit), history_errors(connection):
@@ -361,6 +373,8 @@ def _opens_sqlite(connect: Any) -> bool:
 class EngineSource(SqlSource):
     """Takes connections from the pool of a SQLAlchemy Engine."""
 
+    styles = ("plain", "Session")
+
     def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
         self._engine = engine
@@ -378,24 +392,16 @@ class EngineSource(SqlSource):
         ready = idle and not getattr(pool, "_pre_ping", False)
         return self._open() if ready or self._engine.dialect.name == "sqlite" else None
 
-    def _free_slots(self) -> float:
-        """Return how many more connections the pool can lend without waiting, or 0 if the pool does not count its connections."""
-        pool = self._engine.pool
-        if not hasattr(pool, "checkedout"):
-            return 0
-        overflow = getattr(pool, "_max_overflow", 0)
-        return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
-
-    def _open_in_time(self) -> Any | None:
+    def _open_in_time(self, *, for_handler: bool) -> Any | None:
         """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
 
         An attempt that times out although the pool had a free slot is stuck in `connect` or `pool_pre_ping`. It would occupy that
         slot for minutes.
         """
         self._attempts.add(attempt := object())
-        pool, has_slot = self._engine.pool, self._free_slots() >= len(self._attempts)
+        pool, has_slot = self._engine.pool, free_slots(self._engine.pool) >= len(self._attempts)
         try:
-            return super()._open_in_time()
+            return super()._open_in_time(for_handler=for_handler)
         except DatabaseDisconnectedError:
             if has_slot and self._engine.pool is pool:
                 self._engine.dispose()
@@ -407,7 +413,7 @@ class EngineSource(SqlSource):
         try:
             connection = self._engine.connect()
         except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
-            raise _connect_error(error)  # noqa: B904  # `_connect_error` sets the cause
+            raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
         driver_of(connection)
         return connection
 
@@ -436,10 +442,20 @@ class EngineSource(SqlSource):
         self._release(connection)
 
 
+def free_slots(pool: Any) -> float:
+    """Return how many more connections a SQLAlchemy pool can lend without waiting, or 0 if it does not count its connections."""
+    if not hasattr(pool, "checkedout"):
+        return 0
+    overflow = getattr(pool, "_max_overflow", 0)
+    return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
+
+
 def open_source(source: Any, watchdog: Watchdog, limit: float) -> SqlSource:
     """Return the `SqlSource` for an Engine or a connect function. Raises ConfigurationError for any other object."""
     if hasattr(source, "sync_engine"):
-        raise ConfigurationError("SqlHistory cannot use an AsyncEngine; pass an Engine from sqlalchemy.create_engine")
+        from jmsclient.history.sql.async_engine import AsyncEngineSource
+
+        return AsyncEngineSource(source, watchdog, limit)
     if hasattr(source, "dialect") and hasattr(source, "connect"):
         return EngineSource(source, watchdog, limit)
     if callable(source):

@@ -20,6 +20,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.concurrency.task_bridge import current_bridge
 from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.events import emit
 from jmsclient.history.contract import (
@@ -86,8 +87,8 @@ class SqlHistory(DocumentHistory):
     """A `DocumentHistory` in the database that handlers write to. Thread-safe.
 
     Args:
-        source: A SQLAlchemy Engine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient connection. The
-            history opens its own connections from it.
+        source: A SQLAlchemy Engine or AsyncEngine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient
+            connection. The history opens its own connections from it.
         namespace: Separates the entries of unrelated workers.
         create: Create missing tables at the first use. Otherwise, create them from `jmsclient.history.sql_tables.schema`.
         clock: Replaces the system clock in tests.
@@ -114,6 +115,7 @@ class SqlHistory(DocumentHistory):
         self._watchdog = Watchdog()
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._time_limit)
+        self.transaction_styles = self._source.styles
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
@@ -229,7 +231,11 @@ class SqlHistory(DocumentHistory):
     @contextmanager
     def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
         with self.lent_transaction(lambda *_: self._source.transaction(), completion) as transaction:
-            yield transaction
+            if current_bridge() is None:
+                yield transaction
+            else:  # this thread works for an async handler
+                with self._source.lend_async(transaction.connection) as connection:
+                    yield HistoryTransaction(connection)
 
     @contextmanager
     def lent_transaction(self, lend: Lender, completion: Completions) -> Iterator[HistoryTransaction]:
@@ -297,6 +303,8 @@ class SqlHistory(DocumentHistory):
             except DatabaseDisconnectedError:
                 if time.monotonic() >= deadline:
                     raise
+            if (bridge := current_bridge()) is not None:
+                bridge.raise_if_cancelled()
             time.sleep(TICK)
 
     def _prepare_for_handler(

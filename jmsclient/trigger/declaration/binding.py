@@ -14,14 +14,21 @@ from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.contract import HistoryTransaction
+from jmsclient.history.contract import HistoryTransaction, TransactionStyle
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
 from jmsclient.message.typed_bodies import Convert, convert_content, converter
 from jmsclient.trigger.declaration.joins import JoinSpec, set_in_order
+from jmsclient.trigger.declaration.orm import is_async_orm_session, is_orm_session, with_orm_session
 from jmsclient.trigger.delivery import Delivery
 
 Argument = Callable[[Message, Delivery], Any]
+STYLE_REQUIREMENTS: dict[TransactionStyle, str] = {
+    "plain": "on an AsyncEngine, a HistoryTransaction requires `async def`, also for any decorator; or pass SqlHistory an Engine",
+    "async": "an `async def` handler's HistoryTransaction requires a postgresql:// history or SqlHistory(async_engine)",
+    "Session": "its handler takes a SQLAlchemy Session, which requires history=SqlHistory(engine)",
+    "AsyncSession": "its handler takes an AsyncSession, which requires history=SqlHistory(async_engine)",
+}
 
 
 def bind_handler(function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool) -> Call:
@@ -48,7 +55,7 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
         ConfigurationError: A parameter cannot be filled, or the handler is a generator.
     """
     arguments = _plan_arguments(function, lambda hint: hint, transacted=transacted)
-    checked_function = _with_result_check(function)
+    checked_function = _with_session(function, _with_result_check(function))
 
     def call(message: Message, delivery: Delivery) -> Any:
         return checked_function(*[argument(message, delivery) for argument in arguments])
@@ -144,6 +151,20 @@ def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+def _with_session(function: Callable[..., Any], call: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `call` so that it opens the SQLAlchemy session that the handler `function` takes, if any."""
+    if not (sessions := _orm_sessions(function)):
+        return call
+    if len(sessions) > 1:
+        raise ConfigurationError(f"handler {_name(function)}: only one parameter can take a SQLAlchemy session")
+    [(position, session_class)] = sessions.items()
+    if is_async_orm_session(session_class) and not is_async(function):
+        raise ConfigurationError(f"handler {_name(function)}: an AsyncSession requires `async def`, also for any decorator")
+    if not is_async_orm_session(session_class) and (is_async(function) or wraps_async(function)):
+        raise ConfigurationError(f"handler {_name(function)}: a Session would block the event loop; take an AsyncSession")
+    return with_orm_session(call, position, session_class)
+
+
 def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
     """Raise ConfigurationError if a plain handler returned an awaitable or a generator.
 
@@ -167,8 +188,8 @@ class BatchCall:
 
     def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._function = _with_result_check(function)
         self._arguments = _plan_arguments(function, _list_element_type, transacted=transacted)
+        self._function = _with_session(function, _with_result_check(function))
         self._is_shared = [argument in (_session_argument, _transaction_argument) for argument in self._arguments]
         self._per_message = [argument for argument, shared in zip(self._arguments, self._is_shared, strict=True) if not shared]
         self._takes_body = any(argument not in (_message_argument, _delivery_argument) for argument in self._per_message)
@@ -217,7 +238,7 @@ def _set_element_type(hint: Any) -> Any:
 
 def _list_element_type(hint: Any) -> Any:
     """Return `T` for the annotation `list[T]`, or else None. A batch has one session or transaction, whose type is kept."""
-    if hint is Session or hint is AsyncSession or hint is HistoryTransaction:
+    if hint is Session or hint is AsyncSession or _is_transaction(hint):
         return hint
     return get_args(hint)[0] if get_origin(hint) is list and len(get_args(hint)) == 1 else None
 
@@ -267,6 +288,16 @@ def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], 
     return arguments
 
 
+def _orm_sessions(function: Callable[..., Any]) -> dict[int, type]:
+    """Return the classes of the handler's SQLAlchemy session parameters, by position."""
+    hints = get_type_hints(_annotated_function(function))
+    if not any(map(is_orm_session, hints.values())):
+        return {}
+    parameters = inspect.signature(function).parameters.values()
+    names = [parameter.name for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD]
+    return {position: hints[name] for position, name in enumerate(names) if is_orm_session(hints.get(name))}
+
+
 def _annotated_function(function: Callable[..., Any]) -> Any:
     """Return the function that carries the annotations, looking inside a `partial` or a callable object."""
     while isinstance(function, functools.partial):
@@ -295,10 +326,21 @@ def _transaction_argument(_: Message, delivery: Delivery) -> HistoryTransaction 
     return delivery.transaction
 
 
+def _is_transaction(hint: Any) -> bool:
+    return hint is HistoryTransaction or is_orm_session(hint)
+
+
 @functools.lru_cache(maxsize=1024)
 def takes_transaction(function: Callable[..., Any]) -> bool:
-    """Return whether the handler has a `HistoryTransaction` parameter (TR-36)."""
-    return HistoryTransaction in get_type_hints(_annotated_function(function)).values()
+    """Return whether the handler has a parameter for a `HistoryTransaction` or a SQLAlchemy session (TR-36)."""
+    return HistoryTransaction in get_type_hints(_annotated_function(function)).values() or bool(_orm_sessions(function))
+
+
+def transaction_style(function: Callable[..., Any]) -> TransactionStyle:
+    """Return how a handler that takes a history transaction uses it."""
+    for hint in _orm_sessions(function).values():
+        return "AsyncSession" if is_async_orm_session(hint) else "Session"
+    return "async" if is_async(function) else "plain"
 
 
 def takes_async_session(function: Callable[..., Any]) -> bool:
@@ -319,7 +361,7 @@ def _plan_argument(
         return _delivery_argument
     if hint is Session or hint is AsyncSession:
         return _session_argument
-    if annotation is HistoryTransaction and element_type is not _set_element_type:
+    if _is_transaction(annotation) and element_type is not _set_element_type:
         return _transaction_argument
     convert = converter(hint)
     if convert is None:

@@ -33,7 +33,7 @@ from jmsclient.options import (
 )
 from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
-from jmsclient.trigger.declaration.binding import is_async, takes_transaction
+from jmsclient.trigger.declaration.binding import STYLE_REQUIREMENTS, is_async, takes_transaction, transaction_style
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.keys import OrderKeyFunction, is_expression, key_function, order_key_function
 from jmsclient.trigger.declaration.rates import parse_rate
@@ -251,15 +251,14 @@ class Declaration:
         """Check that the trigger can provide a `HistoryTransaction` if its handler takes one (TR-36)."""
         if not takes_transaction(self.function):
             return
+        style = transaction_style(self.function)
         if self.history is None or not self.history.transactional:
-            raise ConfigurationError(
-                f"trigger {self.name!r}: its handler takes a HistoryTransaction, which requires history=SqlHistory(…)"
-            )
-        if inspect.iscoroutinefunction(self.function) or self.transacted:
-            raise ConfigurationError(
-                f"trigger {self.name!r}: a HistoryTransaction requires a plain function and cannot be combined "
-                "with async or transacted"
-            )
+            problem = "its handler takes a HistoryTransaction, which requires history=SqlHistory(…)"
+            raise ConfigurationError(f"trigger {self.name!r}: {problem if style == 'plain' else STYLE_REQUIREMENTS[style]}")
+        if self.transacted:
+            raise ConfigurationError(f"trigger {self.name!r}: a HistoryTransaction cannot be combined with transacted")
+        if style not in self.history.transaction_styles:
+            raise ConfigurationError(f"trigger {self.name!r}: {STYLE_REQUIREMENTS[style]}")
         if self.batch > 1 and not self.history.batch_transactions:
             raise ConfigurationError(
                 f"trigger {self.name!r}: {type(self.history).__name__} cannot complete a batch in one HistoryTransaction; "

@@ -12,13 +12,14 @@ import asyncio
 import inspect
 from _thread import get_ident
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT
+from jmsclient.concurrency.task_bridge import TaskBridge
 from jmsclient.history.entries import Status
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.session import Session
@@ -262,7 +263,7 @@ class HandlerExecutor:
             if arguments is None:
                 return
             if self._uses_history_transaction:
-                self._call_in_transaction(call, arguments)
+                self._call_in_transaction(call, arguments, partial(self._call_and_send, call, arguments))
             else:
                 self._call_and_send(call, arguments)
         except BaseException as error:  # noqa: BLE001  # any error of the handler is the result of the call
@@ -302,9 +303,11 @@ class HandlerExecutor:
             arguments = self._begin(job)
             if arguments is None:
                 return
+            if self._uses_history_transaction:
+                await self._await_in_transaction(job, arguments)
+                return
             try:
-                coroutine = self._call(*arguments.values)
-                await (await_contained(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job))
+                await self._await_handler(job, arguments)
             finally:
                 requests = arguments.close()
                 if transaction is not None:
@@ -322,6 +325,31 @@ class HandlerExecutor:
                     await self._loop.off_loop(transaction.failed, error, uninterruptible=True)
             finally:
                 self._fail(call, error)
+
+    def _await_handler(self, job: HandlerJob, arguments: Arguments) -> Awaitable[object]:
+        coroutine = self._call(*arguments.values)
+        return await_contained(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job)
+
+    async def _await_in_transaction(self, job: HandlerJob, arguments: Arguments) -> None:
+        """Run `_call_in_transaction` on a thread, and only the `async def` handler in this task.
+
+        A cancellation therefore interrupts the handler or prevents its start, but never interrupts the commit or the rollback.
+        """
+        assert self._loop is not None
+        call, bridge = job.call, TaskBridge()
+
+        async def call_handler() -> None:
+            try:
+                await self._await_handler(job, arguments)
+            finally:
+                requests = arguments.close()
+            self._record_return(call, arguments, requests)
+
+        def call_and_send() -> None:
+            bridge.wait(call_handler)
+            self._send_and_commit(call, arguments.items)
+
+        await bridge.run(partial(self._call_in_transaction, call, arguments, call_and_send), self._loop.transaction_threads)
 
     async def _resolve_async(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
@@ -377,12 +405,12 @@ class HandlerExecutor:
         else:
             call.fail(transaction.as_rollback(error) if call.state is RUNNING else error, CallPhase.TRANSACTION)
 
-    def _call_in_transaction(self, call: CallRecord, arguments: Arguments) -> None:
+    def _call_in_transaction(self, call: CallRecord, arguments: Arguments, call_and_send: Callable[[], None]) -> None:
         """Call a handler inside the history's transaction (TR-36), and then send the messages that its commit callbacks queued."""
         members = arguments.members
         try:
             with history_transaction(self._declaration, call, members):
-                self._call_and_send(call, arguments)
+                call_and_send()
                 for item, delivery in members:
                     delivery.after_commit = get_ident(), partial(self._send_after_commit, call, item.token)
         finally:

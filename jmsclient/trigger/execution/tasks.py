@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 import threading
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -17,7 +18,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from jmsclient.concurrency.event_loops import ApplicationLoop, PrivateLoop
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, PrivateLoop
+from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import IllegalStateError
 from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.batch import Job
@@ -52,6 +54,8 @@ class HandlerLoop:
         self._group_size = max(MIN_STAGGERED_GROUP_SIZE, concurrency // STAGGERED_GROUPS)
         self._loop = loop or PrivateLoop(name, self._tasks)
         self._sender = ThreadPoolExecutor(1, thread_name_prefix=f"jmsclient-{name}-sender")  # its thread starts on first use
+        self.transaction_threads = ThreadPool(f"jmsclient-{name}-transaction", math.inf)
+        """The threads that begin and end the history transactions of the running calls."""
 
     @property
     def active(self) -> int:
@@ -90,6 +94,7 @@ class HandlerLoop:
         self._sender.shutdown(wait=False)
         if isinstance(self._loop, PrivateLoop):
             self._loop.stop(timeout)
+        self.transaction_threads.shutdown(CLEANUP_TIMEOUT if timeout is None else min(timeout, CLEANUP_TIMEOUT))
 
     def run_from_thread(self, awaitable: Awaitable[object]) -> None:
         """Run an awaitable on the event loop, in the calling thread's context, and wait for it.

@@ -26,7 +26,7 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.state.call_record import RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
+from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -227,7 +227,10 @@ class Shutdown:
             return
         cause = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._in_flight.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
-        self._in_flight.release(item, RETRY)
+        if self._declaration.same_transaction and item.call.state is CANCELLED:
+            self._policy_runner.begin(item, self._failure_policy.history_policy.cancelled(item))
+        else:
+            self._in_flight.release(item, RETRY)
 
     def roll_back_waiting_call(self) -> bool:
         """Fail a transacted call that is waiting for the broker and has not begun its commit. Return whether there was such a call.
@@ -306,7 +309,9 @@ class Shutdown:
             self._sends.withdraw(force=now >= self._cancelled_at + CLEANUP_TIMEOUT)
             return False
         has_calls = self._executor.cancellable or self._executor.finished
-        return not has_calls or now >= self._cancelled_at + CLEANUP_TIMEOUT
+        history = self._context.history
+        releases_claims = self._declaration.same_transaction and history is not None and history.awaits_reply
+        return not (has_calls or releases_claims) or now >= self._cancelled_at + CLEANUP_TIMEOUT
 
     def _close_receiver(self) -> None:
         """Release all messages to the broker after the grace period, and let the running handlers continue."""

@@ -128,6 +128,14 @@ class HistoryFailurePolicy:
         delay = 0.0 if limiter is None else limiter.reserve(self._context.clock.monotonic())
         return (yield from self._rerun(item, delay, redeliverable))
 
+    def cancelled(self, item: WorkItem) -> PolicySteps:
+        """Release the claim of a cancelled handler whose transaction has rolled back, so that its redelivery runs at once."""
+        assert item.call.error is not None
+        if item.arrival.settled:
+            return (yield from self._disposal.redeliver_uncommitted(item, item.call.error))
+        yield from self._disposal.release(item, State.RETRYING)
+        return Redeliver(RETRY)
+
     def _rerun(self, item: WorkItem, delay: float, redeliverable: bool) -> PolicySteps:
         """Wait until the history responds, and run the handler again unless the entry shows that the commit succeeded."""
         item.renew_until = None

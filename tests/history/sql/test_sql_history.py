@@ -528,7 +528,7 @@ def sync_handler(body: str, transaction: HistoryTransaction) -> None:
     [
         (sync_handler, "memory:", "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
         (sync_handler, None, "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
-        (async_handler, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a plain function"),
+        (async_handler, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a postgresql:// history or SqlHistory"),
     ],
 )
 def test_trigger_that_cannot_provide_transaction_is_rejected(

@@ -88,7 +88,7 @@ class PostgresqlDialect(Dialect):
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
     def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return TransactionMonitor(raw, label, **context._asdict()) if driver_of(raw) == "psycopg" else None
+        return TransactionMonitor(raw, label, **context._asdict()) if driver_of(raw) != "psycopg2" else None
 
     def terminate(self, connection: Any, labels: list[str]) -> None:
         terminate(connection, labels)
