@@ -19,6 +19,7 @@ from jmsclient.cli.in_doubt import current_user, open_store, source_option
 from jmsclient.cli.output import echo, print_json_lines, table_option
 from jmsclient.cli.setting_options import SettingArgument, SettingOption, namespace_option
 from jmsclient.errors import ConfigurationError, IllegalStateError
+from jmsclient.history.size import HistorySize, format_bytes
 from jmsclient.worker.trigger_names import default_trigger_name
 
 if TYPE_CHECKING:
@@ -84,17 +85,22 @@ def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> N
 @table_option
 @history_options
 def stats(url: str | None, namespace: str, form: str) -> None:
-    """Count a history's entries by state."""
+    """Count a history's entries by state, and estimate its size now and at the current rate."""
     with _open_history(url, namespace) as store:
         states = store.statistics()
+        size = _size_fields(store.size()) if states else {}
         scope = HistoryScope(store)
         if "in_doubt" not in states and scope.other_namespaces:
             scope.print_hints()
     if form == "json":
-        click.echo(json.dumps(states, sort_keys=True))
+        click.echo(json.dumps(states | size, sort_keys=True))
         return
     for state, number in sorted(states.items()):
         echo(f"{state:<15} {number}")
+    if size:
+        echo(f"{'size':<15} {format_bytes(size['bytes'])}")
+        echo(f"{'bytes per id':<15} {size['bytes_per_id']}")
+        echo(f"{'projected size':<15} {format_bytes(size['projected_bytes'])} at {size['ids_per_second']:g} ids/s")
     if not states:
         echo(f"namespace {namespace} is empty" if scope.other_namespaces else "the history is empty")
 
@@ -209,6 +215,17 @@ def _report_lines(report: Report, journal_count: int) -> Iterable[str]:
     yield f"{'clean' if report.clean else f'{certain} findings'}{suffix}"
 
 
+def _size_fields(size: HistorySize | None) -> dict[str, float]:
+    if size is None or not size.ids:
+        return {}
+    return {
+        "bytes": size.bytes,
+        "bytes_per_id": round(size.bytes / size.ids),
+        "ids_per_second": round(size.ids_per_second, 2),
+        "projected_bytes": size.projected_bytes,
+    }
+
+
 def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any]:
     fields: dict[str, Any] = {
         "trigger": trigger,
@@ -216,7 +233,7 @@ def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any
         "id_source": source,
         "state": entry.state.value,
         "attempt": entry.attempt,
-        "started": round(entry.started, 3),
+        "started": None if entry.compact else round(entry.started, 3),
         "updated": round(entry.updated, 3),
         "lease_left": round(entry.lease_left, 3),
         "owner": entry.owner,
@@ -226,6 +243,7 @@ def _summary(trigger: str, id_: str, source: str, entry: Entry) -> dict[str, Any
         "decision": entry.decision,
         "decided_by": entry.decided_by,
         "version": entry.version,
+        "compact": entry.compact or None,
     }
     return {name: value for name, value in fields.items() if value is not None}
 

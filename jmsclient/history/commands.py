@@ -83,6 +83,8 @@ class Entry:
     """
     decided_by: str | None = None
     decided: float = 0.0
+    compact: bool = False
+    """Whether the store kept only the completion. Tokens and the owner are then unknown, and `started` equals `updated`."""
 
     @property
     def lease_alive(self) -> bool:

@@ -37,6 +37,7 @@ from jmsclient.history.ids import HASHED_ID_LENGTH, MAX_ID_BYTES, SOURCES, store
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
+from jmsclient.history.size import HistorySize
 from jmsclient.history.tokens import new_token, token_factory
 
 __all__ = [
@@ -252,6 +253,17 @@ class DocumentHistory(ABC):
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.
         """
+
+    def size(self) -> HistorySize | None:
+        """Estimate the space that the entries take, now and at the current rate. Meant for tools.
+
+        Returns:
+            The estimate, or None if the store cannot make one.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        return None
 
     def namespaces(self) -> dict[str, set[str]]:
         """List all namespaces of the underlying store. Meant for tools: on Redis it scans the keys.

@@ -8,6 +8,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
+HEARTBEATS = "heartbeats.1"
+"""The subject under which workers post their status."""
+COMPACT_ENTRIES = "compact"
+"""The item in a heartbeat's `reads` list by which a worker states that it can read compact entries."""
+
 
 @dataclass(frozen=True, slots=True)
 class Notice:

@@ -194,7 +194,8 @@ def _browse_by_id(connection: Connection, destination: Destination, ids: set[str
 
 
 def _history_steps(trigger: str, entry: Entry, now: float) -> Iterator[TraceStep]:
-    yield TraceStep(time=now - entry.started, source="history", event="last claimed", location=trigger)
+    if not entry.compact:
+        yield TraceStep(time=now - entry.started, source="history", event="last claimed", location=trigger)
     state = f"is {entry.state.value.replace('_', ' ')}"
     details = {"attempt": entry.attempt, "outcome": entry.outcome, "reason": entry.reason}
     yield TraceStep(time=now - entry.updated, source="history", event=state, location=trigger, actor=entry.owner, details=details)

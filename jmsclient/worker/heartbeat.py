@@ -20,12 +20,12 @@ from cachetools import FIFOCache
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
-from jmsclient.history.notices import NoticeBoard
+from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, NoticeBoard
 from jmsclient.worker.error_destinations import record_error_destination
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
-HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
-"""The subjects under which heartbeats and operator requests are posted as notices in the history.
+REQUESTS = "requests.1"
+"""The subject under which operator requests are posted as notices in the history.
 
 Increase a subject's version when its format changes, so that no release misreads another's notices.
 """
@@ -41,11 +41,15 @@ RECORD_INTERVAL = 3600.0
 
 
 class HeartbeatRecord(TypedDict):
-    """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success."""
+    """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success.
+
+    `reads` lists the optional entry formats that the worker understands. Older releases omit it.
+    """
 
     status: ProcessStatus
     interval: float
     answers: dict[str, str]
+    reads: list[str]
 
 
 class PostedRequest(TypedDict):
@@ -111,7 +115,9 @@ class Heartbeat:
             for notice in sorted(requests, key=lambda request: -request.age):
                 if notice.name != WATCHED and notice.name not in self._results:
                     self._results[notice.name] = self._handle_request(notice.text)
-            heartbeat = HeartbeatRecord(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results))
+            heartbeat = HeartbeatRecord(
+                status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results), reads=[COMPACT_ENTRIES]
+            )
             board.post(HEARTBEATS, self._run_id, json.dumps(heartbeat), STATUS_TTL + self._interval)
         except JmsClientError as error:
             if board not in self._failing_boards:

@@ -17,6 +17,7 @@ import bench_amqp
 import bench_artemis
 import bench_artemis_untargeted
 import bench_backlog
+import bench_compact
 import bench_console
 import bench_durable
 import bench_embedded
@@ -39,6 +40,7 @@ RATIOS = (
     *bench_selector.RATIOS,
     *bench_trigger.RATIOS,
     *bench_waiting.RATIOS,
+    *bench_compact.RATIOS,
     *bench_backlog.RATIOS,
     *bench_testing.RATIOS,
     *bench_workers.RATIOS,

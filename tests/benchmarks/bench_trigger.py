@@ -80,11 +80,19 @@ class Run:
     """Times a trigger on `number` queued messages, from the first handler call to the last completion."""
 
     def __init__(
-        self, number: int, *, history: bool = True, copies: int = 1, poll_interval: float = 0.001, **settings: Any
+        self,
+        number: int,
+        *,
+        history: bool = True,
+        compact: bool = False,
+        wait: float = 0.0,
+        copies: int = 1,
+        poll_interval: float = 0.001,
+        **settings: Any,
     ) -> None:
         """Run the trigger. `poll_interval` is the seconds between checks for completion, each of which costs CPU time."""
         flushed().close()
-        url = f"redis://127.0.0.1:{redis_port()}/0"
+        url = f"redis://127.0.0.1:{redis_port()}/0?compact={compact}"
         name = f"bench-{next(_names)}"
         broker_url = f"embedded:{name}"
         with jmsclient.connect(broker_url) as conn, open_history(url, namespace=name) as store:
@@ -99,6 +107,8 @@ class Run:
             def handle(message: Message) -> None:
                 if not start_times:
                     start_times.append((time.perf_counter(), time.process_time()))
+                if wait:
+                    time.sleep(wait)
 
             worker.start()
             counters = worker.triggers[Q].pipeline.counters
@@ -201,8 +211,8 @@ def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], fl
                 if run:
                     arguments += (setting, len(run), *(token for _, token in run))
             if keys:
-                fixed = ("jmsclient:triggers:bench", "jmsclient:mark:bench", "jmsclient:parked:{bench}")
-                conn.execute_command("EVALSHA", SHA, 3 + len(keys), *fixed, *keys, 1, run_id, 0, *arguments)
+                fixed = ("jmsclient:triggers:bench", "jmsclient:mark:bench", "jmsclient:parked:{bench}", "jmsclient:entry:{bench}/")
+                conn.execute_command("EVALSHA", SHA, 4 + len(keys), *fixed, *keys, 1, run_id, 0, 0, *arguments)
             before = claims
         return (measure() - started) / number
 

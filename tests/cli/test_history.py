@@ -51,11 +51,15 @@ def test_stats_count_by_state_and_purge_reports_removed_entries(history: str, ca
     time.sleep(0.05)
     common = ["--history", history, "--namespace", "shop"]
     assert main(["history", "stats", "--format", "json", *common]) == 0
-    assert json.loads(capsys.readouterr().out) == {"completed": 1, "in_doubt": 1}
+    fields = json.loads(capsys.readouterr().out)
+    assert all(fields.pop(name) > 0 for name in ("bytes", "bytes_per_id", "ids_per_second", "projected_bytes"))
+    assert fields == {"completed": 1, "in_doubt": 1}
     assert main(["history", "purge", *common]) == 0
     assert capsys.readouterr().out == "removed 1\n"
     assert main(["history", "stats", *common]) == 0
-    assert [line.split() for line in capsys.readouterr().out.splitlines()] == [["completed", "1"], ["in_doubt", "1"]]
+    lines = [(line[:15].strip(), line[16:]) for line in capsys.readouterr().out.splitlines()]
+    assert lines[:2] == [("completed", "1"), ("in_doubt", "1")]
+    assert [name for name, _ in lines[2:]] == ["size", "bytes per id", "projected size"]
     assert main(["history", "stats", "--history", history, "--namespace", "other"]) == 0
     assert capsys.readouterr().out == "namespace other is empty\n"
 

@@ -38,7 +38,7 @@ from jmsclient.history import (
 from jmsclient.history.entries import Command, StoredEntry, apply
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.store import SqlHistory
-from tests.support.history import REAL, trust
+from tests.support.history import COMPACT, REAL, create_history, trust
 from tests.support.random_cases import tries
 
 IDS = st.sampled_from(["1", "1", "1", "2"])
@@ -58,7 +58,7 @@ COMMANDS = st.one_of(
         delivery_count=st.sampled_from([-1, 1, 7]),
         despite_loss=st.booleans(),
         owner=WORDS,
-        body_hash=st.sampled_from([None, b"", b"\xff"]),
+        body_hash=st.sampled_from([None, None, b"", b"\xff", b"\xfe" * 32]),
         decided=st.booleans(),
         failed_run=st.sampled_from([None, None, "", "a", "b", "c"]),
     ),
@@ -112,11 +112,17 @@ class Model:
         self.entries: dict[str, StoredEntry] = {}
         self.copies: dict[str, tuple[Any, ...]] = {}
 
-    def exchange(self, commands: list[Command]) -> list[Reply]:
-        return [self.apply_command(command) for command in commands]
+    def exchange(self, commands: list[Command], actual: list[Reply]) -> list[Reply]:
+        """Apply the commands. The store's `actual` replies only show which entries it has made compact."""
+        return [
+            self.apply_command(command, was_compact=bool(reply.entry and reply.entry.compact))
+            for command, reply in zip(commands, actual, strict=True)
+        ]
 
-    def apply_command(self, command: Command) -> Reply:
+    def apply_command(self, command: Command, *, was_compact: bool) -> Reply:
         before = self.entries.get(command.id)
+        if was_compact and before is not None and isinstance(command, Forget):
+            before = without_details(before)
         after, reply = apply(before, command, 1e6, cautious=self.cautious)
         if after is None:
             self.entries.pop(command.id, None)
@@ -129,7 +135,7 @@ class Model:
         elif isinstance(command, Join) and after is not before:
             more = self.copies.get(command.id, (-1, b""))[1] if before is not None and before.state is State.IN_DOUBT else b""
             self.copies[command.id] = (-1, more + command.frame)
-        return reply
+        return replace(reply, entry=without_details(reply.entry)) if was_compact and reply.entry else reply
 
     def in_doubt(self) -> list[tuple[Any, ...]]:
         return sorted(self.parked_fields(id_) for id_ in self.copies if self.entries[id_].is_undecided(1e6))
@@ -144,6 +150,11 @@ class Model:
         return (id_, stored.reason or "", stored.copies, *who, stored.attempt, *self.copies[id_])
 
 
+def without_details(entry: Any) -> Any:
+    """Remove what a compact entry does not keep."""
+    return replace(entry, token="", owner=None)
+
+
 def normalise_times(reply: Reply) -> Reply:
     """Return the reply with its time-dependent fields normalised."""
     return replace(
@@ -153,7 +164,8 @@ def normalise_times(reply: Reply) -> Reply:
 
 def entry_shape(entry: Entry) -> Entry:
     return replace(
-        entry,
+        without_details(entry) if entry.compact else entry,
+        compact=False,
         fencing_token=min(entry.fencing_token, 1),
         lease_left=round(entry.lease_left, -2),
         started=0.0,
@@ -162,7 +174,7 @@ def entry_shape(entry: Entry) -> Entry:
     )
 
 
-@pytest.fixture(scope="module", params=["memory", "sqlite", "sql", "fakeredis", *REAL])
+@pytest.fixture(scope="module", params=["memory", "sqlite", "sql", "fakeredis", *REAL, *COMPACT])
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentHistory]:
     """Yield one store for all examples. Each example uses its own trigger name, which is faster than opening a new store."""
     match request.param:
@@ -170,6 +182,8 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             opened: DocumentHistory = RedisHistory(fakeredis.FakeRedis())
         case "redis" | "valkey" | "postgresql":
             opened = open_history(request.getfixturevalue(f"{request.param}_url"), namespace=uuid4().hex)
+        case "redis-compact" | "redis-switching":
+            opened = create_history(request.param, request, tmp_path_factory.mktemp("same"))
         case "sql":
             file = tmp_path_factory.mktemp("same") / "shop.db"
             opened = SqlHistory(lambda: sqlite3.connect(file))
@@ -193,10 +207,12 @@ def test_every_store_matches_reference_state_machine(store: DocumentHistory, gro
     fences: dict[str, int] = {}
     for group in groups:
         replies = store.exchange([replace(command, trigger=trigger) for command in group])
-        assert [normalise_times(reply) for reply in replies] == [normalise_times(reply) for reply in model.exchange(group)]
+        assert [normalise_times(reply) for reply in replies] == [normalise_times(reply) for reply in model.exchange(group, replies)]
         assert_fencing_tokens_increase(group, replies, fences)
     for id_ in ("1", "2"):
         actual, expected = store.lookup(trigger, id_), model.entries.get(id_)
+        if actual and actual.compact:
+            expected = without_details(expected)
         assert (None if actual is None else entry_shape(actual)) == (
             None if expected is None else entry_shape(expected.to_entry(1e6))
         )

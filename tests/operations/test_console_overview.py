@@ -15,11 +15,11 @@ import pytest
 from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.events import is_event_enabled
+from jmsclient.history.notices import HEARTBEATS
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import CHART_STEP, OTHERS_PER_SAMPLE, Chart, DestinationMetrics
 from jmsclient.operations.console.problems import find_problems
 from jmsclient.operations.console.service import create_service
-from jmsclient.worker.heartbeat import HEARTBEATS
 from jmsclient.worker.status import status_of
 from jmsclient.worker.worker import current_run
 from tests.support.shop import TOKEN, Shop

@@ -14,6 +14,7 @@ import pytest
 
 from jmsclient import Connection, Message
 from jmsclient.exporters.journal_check import JournalCheck, Report
+from tests.support.redis_forms import worker_url
 
 PROGRAM = Path(__file__).with_name("chaos_program.py")
 IDLE_SECONDS = 2.5
@@ -39,7 +40,7 @@ class Fleet:
 
     def _start(self, number: int) -> subprocess.Popen[bytes]:
         environment = {**self._environment, "CHAOS_AHEAD": str(self._clock_offsets[number])}
-        return subprocess.Popen(self._command, env=environment, stdout=subprocess.PIPE, stderr=self._stderr)
+        return subprocess.Popen(list(map(worker_url, self._command)), env=environment, stdout=subprocess.PIPE, stderr=self._stderr)
 
     def wait_until_they_run(self) -> None:
         for worker in self.workers:

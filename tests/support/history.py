@@ -6,6 +6,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -21,12 +22,14 @@ from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.store import SqlHistory
 from tests.support.environment import unavailable
+from tests.support.redis_forms import redis_url_in_form
 from tests.support.servers.mariadb import MariadbServer, mariadb_program
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.redis import RedisServer, valkey_server
 
 REAL = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "valkey", "postgresql", "mysql")]
-KINDS = ["memory", "sqlite", "sql", "fakeredis", *REAL]
+COMPACT = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis-compact", "redis-switching")]
+KINDS = ["memory", "sqlite", "sql", "fakeredis", *REAL, *COMPACT]
 POSTGRESQL_URL = "JMSCLIENT_TEST_POSTGRESQL_URL"
 MYSQL_URL = "JMSCLIENT_TEST_MYSQL_URL"
 SHARED = ["sqlite", *[pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql", "mysql")]]
@@ -44,6 +47,12 @@ def create_history(kind: str, request: pytest.FixtureRequest, folder: Path) -> D
             return SqlHistory(lambda: sqlite3.connect(folder / "shop.db"), namespace=namespace)
         case "fakeredis":
             return RedisHistory(fakeredis.FakeRedis(), namespace=namespace)
+        case "redis-compact":
+            return open_history(redis_url_in_form(request.getfixturevalue("redis_url"), "compact"), namespace=namespace)
+        case "redis-switching":
+            switching = RedisHistory.from_url(request.getfixturevalue("redis_url"), namespace=namespace)
+            switching._compaction.is_open = cycle([True, True, False, True, False]).__next__
+            return switching
     return open_history(request.getfixturevalue(f"{kind}_url"), namespace=namespace)
 
 

@@ -21,6 +21,7 @@ from jmsclient.history import State, open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from tests.support.fork_server import run_python
+from tests.support.redis_forms import FORMS, redis_url_in_form, worker_url
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -31,15 +32,15 @@ PROGRAM = Path(__file__).with_name("kill_program.py")
 def run(
     store: Path, history: str, effects: Path, trigger: str, step: str, *more: str, mode: str = "plain"
 ) -> subprocess.CompletedProcess[str]:
-    command = [str(PROGRAM), str(store), history, str(effects), trigger, step, *more]
+    command = [str(PROGRAM), str(store), worker_url(history), str(effects), trigger, step, *more]
     return run_python(*command, environment={**os.environ, "KILL_MODE": mode})
 
 
-@pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.real)])
+@pytest.fixture(params=["sqlite", *(pytest.param(form, marks=pytest.mark.real, id=f"redis-{form}") for form in FORMS)])
 def history_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "sqlite":
         return f"sqlite:{tmp_path / 'history.db'}"
-    return str(request.getfixturevalue("redis_url"))
+    return redis_url_in_form(request.getfixturevalue("redis_url"), request.param)
 
 
 # step -> (the counter that the second worker increments, how often the handler's effect happened)

@@ -54,7 +54,7 @@ class KeyLayout:
         self._namespace = escaped(namespace)
         self._is_cluster = is_cluster
         self.entries = f"{PREFIX}:entry:{{{self._namespace}:*"
-        """The SCAN pattern that matches the key of every entry."""
+        """The SCAN pattern that matches the key of every full entry, and the roots and buckets of compact entries."""
         self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
         """The Redis key of the set that lists the triggers with parked messages.
 
@@ -75,6 +75,10 @@ class KeyLayout:
 
     def index(self, trigger: str) -> bytes:
         return _index(self._namespace, trigger)
+
+    def compact_root(self, trigger: str) -> bytes:
+        """Return the key that exists while the trigger has compact entries. It is also the prefix of their buckets."""
+        return _compact_root(self._namespace, trigger)
 
     def mark(self, trigger: str) -> str:
         return f"{PREFIX}:mark:{self.tag(trigger)}" if self._is_cluster else LOSS_MARK_KEY
@@ -124,6 +128,11 @@ def escaped(text: str) -> str:
 @lru_cache(maxsize=1024)
 def _index(namespace: str, trigger: str) -> bytes:
     return f"{PREFIX}:parked:{{{namespace}:{escaped(trigger)}}}".encode()
+
+
+@lru_cache(maxsize=1024)
+def _compact_root(namespace: str, trigger: str) -> bytes:
+    return f"{PREFIX}:entry:{{{namespace}:{escaped(trigger)}}}/".encode()
 
 
 @lru_cache(maxsize=1024)
@@ -229,7 +238,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
     state, token, fencing_token, lease, attempt, started, updated, outcome, reason, owner, body_hash, copies, version, *decision = (
         fields
     )
-    decided, decided_by, decided_at = decision
+    decided, decided_by, decided_at, *is_compact = decision
     return Entry(
         state=_STATES.get(state, State.UNKNOWN),
         token=_text(token) or "",
@@ -247,6 +256,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
         decision=_text(decided),
         decided_by=_text(decided_by),
         decided=_age(decided_at, now) if decided else 0.0,
+        compact=bool(is_compact),
     )
 
 
@@ -318,10 +328,14 @@ class ScriptCall:
     expensive part of a call.
     """
 
-    __slots__ = ("_entries", "_keys", "_runs", "_templates", "_triggers", "mark", "triggers_key")
+    __slots__ = ("_compact", "_entries", "_keys", "_runs", "_templates", "_triggers", "mark", "triggers_key")
 
-    def __init__(self, keys: KeyLayout, batches: Sequence[CommandBatch], cache: TemplateCache) -> None:
-        """Prepare a call for at least one command. On a cluster, all commands must belong to the same trigger."""
+    def __init__(self, keys: KeyLayout, batches: Sequence[CommandBatch], cache: TemplateCache, *, compact: bool) -> None:
+        """Prepare a call for at least one command. On a cluster, all commands must belong to the same trigger.
+
+        With `compact`, the script stores completed ids as compact entries. It reads such entries in any case.
+        """
+        self._compact = int(compact)
         self._keys = keys
         self.mark = keys.mark(batches[0].like.trigger)
         self.triggers_key = keys.triggers(batches[0].like.trigger)
@@ -355,11 +369,11 @@ class ScriptCall:
         `confirmation` is `WriteConfirmation.level`.
         """
         triggers, entries, templates = self._triggers, self._entries, self._templates
-        arguments: list[Any] = [verb, script, 2 + len(triggers) + len(entries), self.triggers_key, self.mark]
+        arguments: list[Any] = [verb, script, 2 + 2 * len(triggers) + len(entries), self.triggers_key, self.mark]
         for trigger in triggers:
-            arguments.append(self._keys.index(trigger))  # noqa: PERF401  # a comprehension is slower for so few items
+            arguments += (self._keys.index(trigger), self._keys.compact_root(trigger))
         arguments += entries
-        arguments += (len(triggers), run_id, confirmation, len(templates))
+        arguments += (len(triggers), run_id, confirmation, self._compact, len(templates))
         for template in templates:
             arguments.append(len(template))
             arguments += template

@@ -3,14 +3,16 @@
 -- KEYS
 --   1     the set of the indexes that contain parked messages
 --   2     the loss mark
---   then  the index of parked messages of each trigger in the call: a sorted set by time, which is negated for decided messages
+--   then  two keys for each trigger in the call: its index of parked messages, and the root of its compact entries (compact.lua)
+--         The index is a sorted set by time, which is negated for decided messages.
 --   then  the entry of each command, a hash
 --
 -- ARGV
 --   1     the number of triggers
 --   2     the server's run id
 --   3     0 if the call is not confirmed, otherwise 1 + the number of replicas that will confirm it
---   4     the number of templates; a template holds the values that several commands share
+--   4     1 if completed ids may be stored as compact entries, otherwise 0
+--   5     the number of templates; a template holds the values that several commands share
 --   then  each template: its length, verb, trigger number, history_ttl in milliseconds, and the verb's arguments
 --   then  the commands in the order of their entries, as runs: a template number, the number of commands, and their tokens
 --
@@ -149,10 +151,10 @@ local function create_slow_verbs()
   end
 
   -- Read an entry, or return nil. A value of another type counts as an entry of an unknown version, so it is never overwritten.
-  local function load(key)
+  local function load(key, token, template)
     local values = redis.pcall('HMGET', key, unpack(FIELDS))
     if values.err then return {s = 'unknown', v = '0', locked = 0} end
-    if not values[1] then return nil end
+    if not values[1] then return find_compact(key, token, template) end
     local entry = {}
     for i, name in ipairs(FIELDS) do entry[name] = values[i] end
     entry.f, entry.a, entry.u = entry.f or entry.c, entry.a or '1', entry.u or entry.c
@@ -169,7 +171,7 @@ local function create_slow_verbs()
     if not entry then return false end
     return {entry.s, entry.t or '', entry.f or '0', integer_text(entry.locked), entry.a or '1', entry.c or NOW, entry.u or NOW,
       entry.o or false, entry.r or false, entry.w or false, entry.h or false, entry.n or '0', entry.v or '0',
-      entry.k or false, entry.q or false, entry.z or NOW}
+      entry.k or false, entry.q or false, entry.z or NOW, entry.is_compact}
   end
 
   local function load_previous(key, entry)
@@ -252,7 +254,7 @@ local function create_slow_verbs()
   end
 
   function slow_verbs.claim_existing(key, token, template)
-    local entry = load(key)
+    local entry = load(key, token, template)
     local duration, owner, hash, decided = template[1], optional(template[3]), optional(template[4]), template[5] == '1'
     local lease = lease_of(entry, duration, template.ttl)
     if entry.v == VERSION and entry.s == 'processing' and entry.t == token then
@@ -276,9 +278,10 @@ local function create_slow_verbs()
   end
 
   function slow_verbs.complete(key, token, template)
-    local outcome, entry = template[1], load(key)
+    local outcome, entry = template[1], load(key, token, template)
     if held_by_another(entry, token) then return refused_reply(entry, true) end
     if entry and (entry.s == 'completed' or entry.s == 'joined') then return owned_reply(entry, false) end
+    if not entry and add_compact(key, token, template) then return {1, 0, now, 1, token, false} end
     local current = ensure_entry(key, entry, token)
     call('HSET', key, 's', outcome == 'joined' and 'joined' or 'completed', 'o', outcome, 'l', NOW, 'u', NOW)
     drop_previous(key, current)
@@ -302,7 +305,7 @@ local function create_slow_verbs()
 
   function slow_verbs.release(key, token, template)
     local to, duration, reason, ttl = template[1], template[2], optional(template[3]), template.ttl
-    local entry = load(key)
+    local entry = load(key, token, template)
     local lease = lease_of(entry, duration, ttl)
     if to == '' and entry and entry.y == token and entry.v == VERSION then return {1, 0, 0, 1, token, entry_reply(entry)} end
     if held_by_another(entry, token) then return refused_reply(entry, true) end
@@ -322,7 +325,7 @@ local function create_slow_verbs()
 
   function slow_verbs.renew(key, token, template)
     local duration, ttl = template[1], template.ttl
-    local entry = load(key)
+    local entry = load(key, token, template)
     local lease = lease_of(entry, duration, ttl)
     if held_by_another(entry, token) then return refused_reply(entry, true) end
     if entry and entry.s ~= 'processing' and entry.s ~= 'retrying' then return refused_reply(entry) end
@@ -343,7 +346,7 @@ local function create_slow_verbs()
 
   function slow_verbs.park(key, token, template)
     local reason, count, owner, envelope, index = template[1], template[2], optional(template[3]), template[4], template.index
-    local entry = load(key)
+    local entry = load(key, token, template)
     if not may_park(entry, token, reason) then return refused_reply(entry) end
     local before = entry_reply(entry)
     local current = ensure_entry(key, entry, token)
@@ -372,7 +375,7 @@ local function create_slow_verbs()
     local slot_prefix, line, frame = template[1], template[2], template[5]
     local needed, expires = tonumber(template[3]), tonumber(template[4])
     local index = template.index
-    local entry = load(key)
+    local entry = load(key, token, template)
     local before = entry_reply(entry)
     if entry and entry.s == 'completed' and is_left_by(entry, optional(template[6])) then
       call('DEL', key)
@@ -401,7 +404,7 @@ local function create_slow_verbs()
   end
 
   function slow_verbs.abandon(key, token, template)
-    local entry = load(key)
+    local entry = load(key, token, template)
     if not entry or held_by_another(entry, token) or (entry.s ~= 'processing' and entry.s ~= 'retrying') then
       return refused_reply(entry)
     end
@@ -411,8 +414,12 @@ local function create_slow_verbs()
   end
 
   function slow_verbs.forget(key, token, template)
-    local entry = load(key)
+    local entry = load(key, token, template)
     if not entry or entry.v ~= VERSION or entry.s ~= 'completed' then return refused_reply(entry) end
+    if entry.is_compact then
+      call('HSET', key, unpack(claim_fields('', nil, '0', NOW)))
+      template.compact.remove(key)
+    end
     call('HDEL', key, 'o', 'h')
     call('HSET', key, 's', 'retrying', 'a', '0', 'r', 'forgotten', 'l', NOW, 'u', NOW, 'k', 'new', 'q', template[1], 'z', NOW)
     call('PEXPIRE', key, template.ttl)
@@ -421,7 +428,7 @@ local function create_slow_verbs()
 
   function slow_verbs.decide(key, token, template)
     local decision, by, index = template[1], template[2], template.index
-    local entry = load(key)
+    local entry = load(key, token, template)
     local decidable = entry and entry.v == VERSION
       and (entry.s == 'in_doubt' or (entry.s == 'processing' and entry.p and entry.locked <= now))
     if not decidable then return refused_reply(entry) end
@@ -440,8 +447,8 @@ local function get_slow_verbs()
   return slow_verbs
 end
 
--- The verbs for the common cases. Each takes a key, a token and a template. A template has `index`, `ttl`, `cautious`, and the
--- verb's arguments by position.
+-- The verbs for the common cases. Each takes a key, a token and a template. A template has `index`, `compact`, `ttl`,
+-- `cautious`, and the verb's arguments by position.
 local verbs = {}
 
 -- Build the fields of a first claim and cache them in the template. The caller fills in the token.
@@ -480,6 +487,9 @@ function verbs.claim(key, token, template)
     response = completed_reply(key)
   elseif values.err or values[1] then
     response = get_slow_verbs().claim_existing(key, token, template)
+  elseif find_compact(key, token, template) then
+    if template[7] == '1' then return 0 end
+    response = get_slow_verbs().claim_existing(key, token, template)
   elseif template[5] == '1' or (template.cautious and template[6] ~= '1') then
     response = {0, 0, 0, 1, '', false}
   else
@@ -495,9 +505,13 @@ end
 
 function verbs.complete(key, token, template)
   -- Only a first claim omits the fencing token, so such an entry also has no attempt count, previous entry or envelope.
-  local values = redis.pcall('HMGET', key, 't', 's', 'v', 'c', 'f')
+  local values = redis.pcall('HMGET', key, 't', 's', 'v', 'c', 'f', 'h')
   if values[1] ~= token or values[2] ~= 'processing' or values[3] ~= VERSION or values[5] then
     return get_slow_verbs().complete(key, token, template)
+  end
+  if add_compact(key, token, template, values[6]) then
+    call('DEL', key)
+    return tonumber(values[4])
   end
   local outcome = template[1]
   if outcome == 'done' then
@@ -522,7 +536,7 @@ function verbs.complete_outbox(key, packed, template)
   end
   local token, values = string.sub(packed, offset + 1), redis.pcall('HMGET', key, 's', 't', 'v')
   local is_unfinished = values[2] == token and values[3] == VERSION and values[1] ~= 'completed' and values[1] ~= 'joined'
-  if is_unfinished or not (values.err or values[1]) then
+  if is_unfinished or not (values.err or values[1] or find_compact(key, token, template)) then
     template.outbox = template.outbox or string.gsub(template.index, ':parked:', ':outbox:', 1)
     for _, message in ipairs(messages) do
       if message[3] ~= '' then
@@ -545,15 +559,20 @@ end
 
 -- Parse the templates, and then apply the commands.
 local trigger_count = tonumber(ARGV[1])
-local entries_offset = 2 + trigger_count
-local cursor = 4
+local entries_offset = 2 + 2 * trigger_count
+local compact_entries = {}
+for number = 1, trigger_count do
+  compact_entries[number] = open_compact_entries(KEYS[2 + 2 * number], now, VERSION, ARGV[4] == '1')
+end
+local cursor = 5
 local templates = {}
 for number = 1, tonumber(ARGV[cursor]) do
   local last = cursor + 1 + tonumber(ARGV[cursor + 1])
   local template = {unpack(ARGV, cursor + 5, last)}
   local verb = ARGV[cursor + 2]
   template.verb = verbs[verb] or get_slow_verbs()[verb]
-  template.index = KEYS[2 + tonumber(ARGV[cursor + 3])]
+  local trigger = tonumber(ARGV[cursor + 3])
+  template.index, template.compact = KEYS[1 + 2 * trigger], compact_entries[trigger]
   template.ttl = ARGV[cursor + 4]
   template.cautious = now < lost_at + tonumber(template.ttl) * 1000
   templates[number] = template

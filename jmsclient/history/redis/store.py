@@ -22,7 +22,8 @@ import redis
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
-from jmsclient.history.entries import Command, CommandBatch, Entry, Release, Reply
+from jmsclient.history.entries import Command, CommandBatch, Entry, Release, Reply, State
+from jmsclient.history.redis.compact import CompactionGate, is_bucket, lookup_requests, unexpired
 from jmsclient.history.redis.durability import (
     REDIRECTIONS,
     DataLossReporter,
@@ -58,7 +59,9 @@ from jmsclient.history.redis.servers import (
     receive,
     send,
 )
+from jmsclient.history.redis.size import GrowthCheck, SizeSurvey
 from jmsclient.history.redis.url import ConfirmPolicy, parse_address
+from jmsclient.history.size import HistorySize
 
 READ_BATCH_SIZE = 100
 MARK_REFRESH_INTERVAL = 4.0
@@ -77,6 +80,7 @@ class RedisHistory(DocumentHistory):
         namespace: Separates the entries of unrelated workers.
         display_name: The server's name in errors and events, without secrets.
         confirm: The confirmation that each write needs. Default: none.
+        compact: Whether to store completed ids as compact entries. The history reads such entries in any case.
         operation_timeout: The client's time limit in seconds. The history uses it only to limit the wait for confirmations.
     """
 
@@ -90,6 +94,7 @@ class RedisHistory(DocumentHistory):
         namespace: str = "default",
         display_name: str = "redis",
         confirm: ConfirmPolicy | None = None,
+        compact: bool = False,
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
         self.namespace = namespace
@@ -109,6 +114,8 @@ class RedisHistory(DocumentHistory):
         self._templates = TemplateCache()
         self._closed = False
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
+        self._compaction = CompactionGate(self.notices, display_name, enabled=compact)
+        self._growth = GrowthCheck(self._connections, self._keys, RedisNoticeBoard("", self._evaluate), display_name)
         self.outbox = RedisOutbox(namespace, self._evaluate, self._scan)
 
     @classmethod
@@ -120,6 +127,7 @@ class RedisHistory(DocumentHistory):
             namespace=namespace,
             display_name=address.display_name,
             confirm=address.confirm,
+            compact=address.compact,
             operation_timeout=operation_timeout,
         )
 
@@ -171,9 +179,19 @@ class RedisHistory(DocumentHistory):
         requests: list[Request] = [("TIME",)]
         for key in keys:
             requests += (("HMGET", key, *ENTRY_FIELDS), ("PTTL", key))
-        server_time, *values = self._query(self._keys.index(trigger), requests)
+        # Read the compact entries last, so that an id that is completed meanwhile is found in one of the two forms.
+        root = self._keys.compact_root(trigger)
+        server_time, *values, levels = self._query(root, [*requests, ("HMGET", root, "levels")])
         now = self._microseconds(server_time)
-        return [decode_lookup(fields, ttl, now) for fields, ttl in zip(values[::2], values[1::2], strict=True)]
+        entries = [decode_lookup(fields, ttl, now) for fields, ttl in zip(values[::2], values[1::2], strict=True)]
+        if levels := int(self._checked(levels)[0] or 0):
+            missing = [position for position, entry in enumerate(entries) if entry is None]
+            requests = [request for position in missing for request in lookup_requests(root, keys[position], levels)]
+            values = list(map(self._checked, self._query(root, requests)))
+            for number, position in enumerate(missing):
+                for compact_entry in unexpired(values[number * levels : (number + 1) * levels], now):
+                    entries[position] = compact_entry.to_entry()
+        return entries
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         parked: list[ParkedMessage] = []
@@ -195,6 +213,8 @@ class RedisHistory(DocumentHistory):
             now = self._microseconds(server_time)
             (keys,) = self._query(index, [("ZREVRANGEBYSCORE", index, "(0", -now, "LIMIT", 0, limit)])
             parked += self._read_parked(index, keys, now, is_ready_to_apply)
+        with suppress(HistoryUnavailableError):  # a full server refuses notices, but its decisions must still be applied
+            self._call(self._growth.check)
         return sorted(parked, key=lambda message: -message.age)[:limit]
 
     def purge_expired(self) -> int:
@@ -235,6 +255,7 @@ class RedisHistory(DocumentHistory):
     def _check_durability(self, mark: str) -> None:
         """Check for evictions and data loss, so that an idle trigger detects them too."""
         self._call(self._persistence.check)
+        self._compaction.is_open()
         if self._eviction.is_due:
             self._call(self._eviction.check)
         if mark not in self._loss_mark_checked_at or time.monotonic() - self._loss_mark_checked_at[mark] < MARK_REFRESH_INTERVAL:
@@ -252,7 +273,7 @@ class RedisHistory(DocumentHistory):
         """
         with self._connections.connection(self._servers.pool(key)) as connection:
             run_id = self._connections.server_info(connection).get("run_id", "")
-            send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0)])
+            send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0, 0)])
             ((_, change, lost_at),) = connection.read_response()
         self._record_mark(key, change, lost_at)
 
@@ -274,7 +295,23 @@ class RedisHistory(DocumentHistory):
                 seen.update(new_keys)
                 states = self._states(pool, new_keys)
                 counts.update(state.decode() for state in states if isinstance(state, bytes))
-        return dict(counts)
+                counts[State.COMPLETED.value] += self._count_compact(pool, list(filter(is_bucket, new_keys)))
+        return dict(+counts)
+
+    def _count_compact(self, pool: Any, buckets: Sequence[bytes]) -> int:
+        if not buckets:
+            return 0
+        requests: list[Request] = [("TIME",), *(("HGETALL", bucket) for bucket in buckets)]
+        server_time, *contents = self._call(partial(self._connections.execute, pool, requests))
+        return sum(len(unexpired(self._checked(fields)[1::2], self._microseconds(server_time))) for fields in contents)
+
+    def size(self) -> HistorySize:
+        """Estimate the memory from a sample of the entries. Like `statistics`, this scans all keys."""
+        survey = SizeSurvey()
+        for pool in self._call(self._servers.pools):
+            pages = self._scan_server(pool, self._keys.entries)
+            self._call(partial(survey.add_server, pages, partial(self._connections.execute, pool)))
+        return survey.result()
 
     def _states(self, pool: Any, keys: Sequence[bytes]) -> list[Any]:
         return self._call(lambda: self._connections.execute(pool, [("HGET", key, "s") for key in keys]))
@@ -290,7 +327,8 @@ class RedisHistory(DocumentHistory):
     # -- script calls ---------------------------------------------------------------------------------------------------
 
     def _send_batches(self, batches: Sequence[CommandBatch]) -> Sent:
-        positions_by_call, calls = self._plan_calls(batches)
+        compact = self._compaction.is_open()
+        positions_by_call, calls = self._plan_calls(batches, compact=compact)
         pending = self._call_scripts(calls, lambda: self._send(calls))
 
         def replies() -> list[list[Reply]]:
@@ -305,6 +343,7 @@ class RedisHistory(DocumentHistory):
                     end = start + len(batches[position].ids)
                     results[position] = decode_replies(responses[start:end], int(now))
                     start = end
+            self._growth.count(batches, compact=compact)
             return results
 
         return Sent(replies, pending.abandon)
@@ -333,19 +372,20 @@ class RedisHistory(DocumentHistory):
             if size > limit:
                 raise HistoryDataError(f"history {self._display_name}: a value of {size} bytes exceeds proto-max-bulk-len, {limit}")
 
-    def _plan_calls(self, batches: Sequence[CommandBatch]) -> tuple[list[Sequence[int]], list[ScriptCall]]:
+    def _plan_calls(self, batches: Sequence[CommandBatch], *, compact: bool) -> tuple[list[Sequence[int]], list[ScriptCall]]:
         """Return the positions of the batches in each script call, and the calls.
 
         A single server gets one call. A cluster gets one call per trigger, because a call can access only one slot.
         """
         if not self._servers.is_cluster:
-            return [range(len(batches))], [ScriptCall(self._keys, batches, self._templates)]
+            return [range(len(batches))], [ScriptCall(self._keys, batches, self._templates, compact=compact)]
         positions: dict[str, list[int]] = {}
         for position, batch in enumerate(batches):
             positions.setdefault(batch.like.trigger, []).append(position)
         positions_by_call: list[Sequence[int]] = list(positions.values())
         return positions_by_call, [
-            ScriptCall(self._keys, [batches[index] for index in indexes], self._templates) for indexes in positions_by_call
+            ScriptCall(self._keys, [batches[index] for index in indexes], self._templates, compact=compact)
+            for indexes in positions_by_call
         ]
 
     def _send(self, calls: Sequence[ScriptCall]) -> PendingCalls:
@@ -390,7 +430,10 @@ class RedisHistory(DocumentHistory):
         return self._call(execute)
 
     def _evaluate(self, script: str, key: str, *arguments: str | int) -> Any:
-        (response,) = self._query(key, [("EVAL", script, 1, key, *arguments)])
+        return self._checked(self._query(key, [("EVAL", script, 1, key, *arguments)])[0])
+
+    def _checked(self, response: Any) -> Any:
+        """Return the response, or raise HistoryUnavailableError if it is an error."""
         if isinstance(response, Exception):
             raise translate_error(self._display_name, response) from response
         return response

@@ -17,7 +17,7 @@ from redis.retry import Retry
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter
-from jmsclient.url_parameters import parse_keyword
+from jmsclient.url_parameters import parse_boolean, parse_keyword
 
 PORTS = {"": 6379, "sentinel": 26379, "cluster": 6379}
 Host = tuple[str, int]
@@ -43,6 +43,7 @@ class Address:
 
     Attributes:
         kind: "sentinel", "cluster", or empty for a single server.
+        compact: Whether to store completed ids as compact entries.
         settings: The redis-py options for connections to the data servers.
         sentinel: The redis-py options for connections to the Sentinels.
         display_name: The name to use in errors, without secrets.
@@ -52,6 +53,7 @@ class Address:
     hosts: tuple[Host, ...]
     service: str = ""
     confirm: ConfirmPolicy = ConfirmPolicy()
+    compact: bool = False
     settings: dict[str, Any] = field(repr=False)
     sentinel: dict[str, Any] = field(default_factory=dict, repr=False)
     display_name: str = "redis"
@@ -65,6 +67,13 @@ def parse_confirm(text: str) -> ConfirmPolicy:
     if match is None or int(match[1]) < 1:
         raise ConfigurationError(f"confirm={text!r}: expected none, fsync or replicas(N) with N >= 1")
     return ConfirmPolicy(replicas=int(match[1]))
+
+
+def _parse_compact(text: str) -> bool:
+    compact = parse_boolean(text)
+    if compact is None:
+        raise ConfigurationError(f"compact={text!r}: expected yes or no")
+    return compact
 
 
 def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Address:
@@ -99,7 +108,7 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     database = path.pop(0) if path else ""
     if path or (database and not database.isdigit()) or (kind == "cluster" and database) or (not kind and len(hosts) > 1):
         raise ValueError
-    query, sentinel, confirm = _split_query(parts.query)
+    query, sentinel, confirm, compact = _split_query(parts.query)
     single_server_url = urlunsplit(
         (scheme, f"{credentials}{at_sign}{host_list.partition(',')[0]}", f"/{database}" if database else "", query, "")
     )
@@ -119,6 +128,7 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
         hosts=hosts,
         service=service,
         confirm=confirm,
+        compact=compact,
         settings=settings,
         sentinel=_with_enforced_settings(sentinel, operation_timeout / len(hosts)) if kind == "sentinel" else {},
         display_name=f"redis {name}",
@@ -132,21 +142,23 @@ def _parse_host(text: str, default_port: int) -> Host:
     return parts.hostname or "localhost", parts.port or default_port
 
 
-def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:
-    """Split a query into the options for redis-py, the Sentinel credentials and the confirmation policy."""
+def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy, bool]:
+    """Split a query into the options for redis-py, the Sentinel credentials, and the values of `confirm` and `compact`."""
     client_options: list[tuple[str, str]] = []
     sentinel: dict[str, Any] = {}
-    confirm = ConfirmPolicy()
+    confirm, compact = ConfirmPolicy(), False
     for name, value in parse_qsl(query, keep_blank_values=True):
         if "@" in name or (not name.endswith("password") and has_misplaced_parameter(value)):
             raise ValueError
         if name == "confirm":
             confirm = parse_confirm(value)
+        elif name == "compact":
+            compact = _parse_compact(value)
         elif name in ("sentinel_username", "sentinel_password"):
             sentinel[name.removeprefix("sentinel_")] = value
         else:
             client_options.append((name, value))
-    return urlencode(client_options), sentinel, confirm
+    return urlencode(client_options), sentinel, confirm, compact
 
 
 def _with_enforced_settings(settings: dict[str, Any], operation_timeout: float) -> dict[str, Any]:

@@ -13,9 +13,11 @@ from pathlib import Path
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, StoredEntry, apply
+from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces, parked_from_row
+from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite_connection import SqliteConnection
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
@@ -122,6 +124,10 @@ class SqliteHistory(DocumentHistory):
                 (self.namespace, self._file.now()),
             ).fetchall()
         return dict(rows)
+
+    def size(self) -> HistorySize:
+        with self._file.reading() as connection:
+            return measure_size(connection, "entries", self.namespace, self._file.now())
 
     def close(self) -> None:
         self._sweeper.close()

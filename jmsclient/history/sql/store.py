@@ -35,6 +35,7 @@ from jmsclient.history.contract import (
 )
 from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Entry, Reply
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
+from jmsclient.history.size import HistorySize
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialects import dialect_of
@@ -52,6 +53,7 @@ from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_from_row
+from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sources import open_source, reset_session
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
@@ -208,6 +210,11 @@ class SqlHistory(DocumentHistory):
         with self._reading() as connection:
             (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
             return dict(map(tuple, run(connection, statements.STATES, (namespace, self._store_clock.now(connection))).rows))
+
+    def size(self) -> HistorySize:
+        with self._reading() as connection:
+            (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
+            return measure_size(connection, "jmsclient_entries", namespace, self._store_clock.now(connection))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         self.prepare()

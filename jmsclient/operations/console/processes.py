@@ -12,10 +12,10 @@ import time
 from collections.abc import Iterator
 
 from jmsclient.errors import IllegalStateError, JmsClientError
-from jmsclient.history.notices import NoticeBoard
+from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot, process_state
-from jmsclient.worker.heartbeat import HEARTBEATS, REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
+from jmsclient.worker.heartbeat import REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
 from jmsclient.worker.status import OperatorRequest
 
 REQUEST_TTL = 20.0

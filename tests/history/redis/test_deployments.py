@@ -34,14 +34,15 @@ GUIDE = Path(__file__).parents[3] / "docs/howto/history.md"
 ACL_RULES = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
 
 
-def test_documented_acl_permissions_are_sufficient(start_redis: Start) -> None:
+@pytest.mark.parametrize("compact", ["no", "yes"])
+def test_documented_acl_permissions_are_sufficient(start_redis: Start, compact: str) -> None:
     server = start_redis("--repl-diskless-sync-delay", "0")
     start_redis("--replicaof", f"127.0.0.1 {server.port}")
     retry_until(lambda: b"state=online" in server.execute("INFO", "replication"))
     server.execute("ACL", "SETUSER", "worker", "on", ">p@ss/word", "~jmsclient:*", *ACL_RULES.split())
     server.execute("ACL", "SETUSER", "default", "off")
     with open_history(
-        f"redis://worker:p%40ss%2Fword@127.0.0.1:{server.port}/3?confirm=replicas(1)", operation_timeout=20
+        f"redis://worker:p%40ss%2Fword@127.0.0.1:{server.port}/3?confirm=replicas(1)&compact={compact}", operation_timeout=20
     ) as history:
         history.check(strict=True)
         run_all_operations(history)
@@ -70,6 +71,7 @@ def run_all_operations(history: RedisHistory) -> None:
     assert claimed.done
     history.complete(TRIGGER, "3", token="b")
     assert history.statistics() == {"completed": 2, "in_doubt": 1, "retrying": 1}
+    assert history.size().ids == 4
     entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.state is State.COMPLETED
@@ -190,10 +192,13 @@ def test_unreachable_sentinels_raise_history_unavailable() -> None:
 TRIGGERS = [f"queue:///{name}" for name in ("orders", "bills", "prices", "parcels", "people", "ships")]
 
 
-def test_cluster_supports_all_history_operations(cluster: list[RedisServer]) -> None:
+@pytest.mark.parametrize("compact", ["no", "yes"])
+def test_cluster_supports_all_history_operations(cluster: list[RedisServer], compact: str) -> None:
     for node in cluster:
         node.execute("ACL", "SETUSER", "worker", "on", ">secret", "~jmsclient:*", *ACL_RULES.split())
-    with open_history(cluster_url(cluster).replace("//", "//worker:secret@"), namespace="all") as history:
+    with open_history(
+        cluster_url(cluster).replace("//", "//worker:secret@") + f"?compact={compact}", namespace=f"all-{compact}"
+    ) as history:
         history.check(strict=True)
         run_all_operations(history)
 

@@ -5,9 +5,11 @@ import logging
 import shutil
 import sys
 import tempfile
+from itertools import product
 from pathlib import Path
 
 from tests.scenarios.chaos.scenes import CLUSTERS, SCENES, run_scene, running
+from tests.support.redis_forms import FORMS
 
 RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | {"postgresql": 10.0}
 HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Paused | Resumed after |"
@@ -17,6 +19,7 @@ def main() -> int:
     names = [f"{cluster}:{scene}" for cluster, scenes in SCENES.items() for scene in scenes]
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=[*SCENES, *names], default=names, help="clusters or scenes to run")
+    parser.add_argument("--forms", nargs="+", choices=FORMS, default=FORMS, help="forms of entries for the Redis scenes")
     parser.add_argument("--keep", action="store_true", help="keep the logs even if all scenes pass")
     arguments = parser.parse_args()
     logging.disable()  # the sender's connection errors are expected
@@ -31,12 +34,13 @@ def main() -> int:
         if not chosen:
             continue
         with running(CLUSTERS[kind](root / kind)) as cluster:
-            for name in chosen:
-                result = run_scene(scenes[name], cluster, root / kind, workers=3, warm_up=5)
+            for name, form in product(chosen, arguments.forms if kind == "redis" else ["full"]):
+                label = f"{kind}:{name}" if form == "full" else f"{kind}:{name}, {form}"
+                result = run_scene(scenes[name], cluster, root / kind, workers=3, warm_up=5, form=form)
                 counts = f"{result.orders:,} | {result.lost} | {result.run_twice} | {result.in_doubt} | {result.dead_lettered}"
-                print(f"| {kind}:{name} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
+                print(f"| {label} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
                 if not result.clean or result.resumed > RESUME_LIMITS[kind]:
-                    failed.append(f"{kind}:{name}")
+                    failed.append(label)
     if failed:
         print(f"\nFailed: {', '.join(failed)}. Expected counts of 0, and work to resume within 5 s (PostgreSQL: 10 s).")
     elif not arguments.keep:

@@ -19,6 +19,7 @@ import jmsclient
 from jmsclient.errors import JmsClientError
 from jmsclient.history import open_history
 from tests.support.brokers.launching import die_with_parent
+from tests.support.redis_forms import worker_url
 
 TRIGGERS = ("orders", "invoices")
 QUEUES = (*TRIGGERS, "receipts")
@@ -85,7 +86,7 @@ class Chain:
         self._running.close()
 
     def _command(self, log: Path) -> list[object]:
-        return [sys.executable, Path(__file__).with_name("worker.py"), self._url, self._history, self._prefix, log]
+        return [sys.executable, Path(__file__).with_name("worker.py"), self._url, worker_url(self._history), self._prefix, log]
 
     def _runs(self) -> Counter[tuple[str, int]]:
         """Return how often each trigger's handler took effect for each order."""

@@ -17,6 +17,7 @@ from tests.scenarios.chaos.chain import Chain, Result
 from tests.scenarios.chaos.transaction_chain import TransactionChain
 from tests.support.brokers.artemis_pair import ArtemisPair
 from tests.support.brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
+from tests.support.redis_forms import redis_url_in_form
 from tests.support.servers.redis import RedisServer
 from tests.support.servers.redis_sentinel import SentinelGroup
 
@@ -139,8 +140,11 @@ def running(server) -> Iterator:
         server.stop()
 
 
-def run_scene(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Result:
-    """Run the chain through one scene. A single server supplies the part that the cluster does not: the broker or the history."""
+def run_scene(scene, cluster, folder: Path, *, workers: int, warm_up: float, form: str = "full") -> Result:
+    """Run the chain through one scene. A single server supplies the part that the cluster does not: the broker or the history.
+
+    `form` is the form in which a Sentinel group stores completed ids.
+    """
     with ExitStack() as stack:
         chain_class = Chain
         if isinstance(cluster, postgresql.PostgresqlPair):
@@ -148,8 +152,8 @@ def run_scene(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> 
             stack.enter_context(jmsclient.connect(url))  # this process holds the store, and the workers attach to it
             chain_class = TransactionChain
         elif isinstance(cluster, SentinelGroup):
-            url = stack.enter_context(running(RabbitMQ42(folder / scene.__name__, schedulers=1))).url
-            history = f"{cluster.url}?confirm=replicas(1)"
+            url = stack.enter_context(running(RabbitMQ42(folder / f"{scene.__name__}-{form}", schedulers=1))).url
+            history = redis_url_in_form(f"{cluster.url}?confirm=replicas(1)", form)
         else:
             options = f"?idle_timeout={IDLE_TIMEOUT}" + ("&declare=classic" if scene is restart_home_node else "")
             url = f"failover:({','.join(node.url + options for node in cluster.nodes)})"

@@ -29,7 +29,7 @@ def lose_first_node(chain, cluster):
 def test_every_order_is_handled_once_despite_cluster_faults(tmp_path, kind, scene):
     try:
         with running(CLUSTERS[kind](tmp_path)) as cluster:
-            result = run_scene(scene, cluster, tmp_path, workers=2, warm_up=0)
+            result = run_scene(scene, cluster, tmp_path, workers=2, warm_up=0, form="switching")
     except NotAvailable as reason:
         unavailable(str(reason))
     assert result.clean, result

@@ -15,6 +15,7 @@ from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
+from tests.support.history import create_history
 from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
@@ -22,10 +23,9 @@ Q = "queue:///orders"
 CHECKED = TriggerOptions(body_check=True)
 
 
-@pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.real)])
+@pytest.fixture(params=["sqlite", *(pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "redis-compact"))])
 def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DocumentHistory]:
-    url = f"sqlite:{tmp_path / 'history.db'}" if request.param == "sqlite" else request.getfixturevalue("redis_url")
-    with open_history(url, namespace=tmp_path.name) as opened:
+    with create_history(request.param, request, tmp_path) as opened:
         yield opened
 
 

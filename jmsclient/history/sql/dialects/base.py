@@ -64,6 +64,10 @@ class Dialect(ABC):
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         """Return whether any of the named tables or indexes is missing, without taking locks."""
 
+    @abstractmethod
+    def table_bytes(self, connection: Any, table: str) -> int:
+        """Return the space that a table and its indexes take."""
+
     def lock_schema(self, connection: Any) -> None:
         """Wait until no other process is creating tables."""
 

@@ -85,6 +85,13 @@ class MysqlDialect(Dialect):
     def outbox_schema(self) -> list[str]:
         return list(mysql_tables.OUTBOX)
 
+    def table_bytes(self, connection: Any, table: str) -> int:
+        run(connection, "/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the size for a day
+        query = (
+            "SELECT data_length + index_length FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = ?"
+        )
+        return int(run(connection, query, (table,)).rows[0][0])
+
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         existing = {name for (name,) in run(connection, f"SELECT table_name {_TABLES}").rows}
         return any(mysql_tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)

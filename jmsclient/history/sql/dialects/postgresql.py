@@ -53,6 +53,9 @@ class PostgresqlDialect(Dialect):
             self.key_index(),
         ]
 
+    def table_bytes(self, connection: Any, table: str) -> int:
+        return int(run(connection, "SELECT pg_total_relation_size(CAST(CAST(? AS text) AS regclass))", (table,)).rows[0][0])
+
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         condition = " OR ".join(f"to_regclass('{name}') IS NULL" for name in names)
         return bool(run(connection, f"SELECT {condition}").rows[0][0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sqlite3
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
 
 _CLAIM = f"{statements.INSERT_CLAIM} VALUES ({statements.NEW_CLAIM_VALUES}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
 _COMPLETE = statements.COMPLETE_OWN.format(time="?")
+
+_TABLE_BYTES = "SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_master WHERE tbl_name = ?)"
+_FILE_BYTES = "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
 
 
 class SqliteDialect(Dialect):
@@ -37,6 +41,12 @@ class SqliteDialect(Dialect):
             statements.CREATE_LEASES,
             self.key_index(),
         ]
+
+    def table_bytes(self, connection: Any, table: str) -> int:
+        try:
+            return int(run(connection, _TABLE_BYTES, (table,)).rows[0][0])
+        except sqlite3.OperationalError:  # this build of SQLite has no dbstat
+            return int(run(connection, _FILE_BYTES).rows[0][0])
 
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         return not {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}.issuperset(names)
