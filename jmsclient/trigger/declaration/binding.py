@@ -365,15 +365,24 @@ def _plan_argument(
         return _transaction_argument
     convert = converter(hint)
     if convert is None:
-        kinds: dict[object, str] = {
-            _list_element_type: "list[…] of Message, Delivery",
-            _set_element_type: "Delivery, or list[…] of Message",
-        }
-        expected = kinds.get(element_type, "Message, Delivery, HistoryTransaction")
-        problem = "is not annotated" if annotation is None else f"is annotated {annotation!r}"
-        problem += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
-        raise ConfigurationError(
-            f"handler {_name(function)}: parameter {name!r} {problem}; expected {expected}, "
-            "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
-        )
+        raise ConfigurationError(f"handler {_name(function)}: parameter {name!r} {_problem(name, annotation, element_type)}")
     return body_argument(convert)
+
+
+def _problem(name: str, annotation: Any, element_type: Callable[[Any], Any]) -> str:
+    """Return why a parameter cannot be filled, and the most likely remedy."""
+    bodies = "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
+    expected = {
+        _list_element_type: f"HistoryTransaction, or list[…] of Message, Delivery, {bodies}",
+        _set_element_type: f"Delivery, or list[…] of Message, {bodies}",
+    }
+    takes_lists = element_type in expected
+    types = expected.get(element_type, f"Message, Delivery, HistoryTransaction, {bodies}")
+    if annotation is None:
+        return f"is not annotated{' (for a method, decorate the bound method)' if name == 'self' else ''}; expected {types}"
+    problem = f"is annotated {inspect.formatannotation(annotation)}"
+    if not takes_lists and list in (annotation, get_origin(annotation)):
+        return f"{problem}: set batch= to get a list of messages, or take the Message and read a JSON array from its body"
+    if takes_lists and (annotation in (Message, Delivery) or converter(annotation) is not None):
+        return f"{problem}, but the handler gets several messages at once; write list[{inspect.formatannotation(annotation)}]"
+    return f"{problem}; expected {types}. There is no dependency injection, such as Depends: create other objects in the lifespan"

@@ -23,7 +23,7 @@ from jmsclient import Delivery, Message, MessageKind, Worker
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.history import HistoryTransaction
 from jmsclient.testing import ScriptedBackend, TestBroker
-from jmsclient.trigger.declaration.binding import BatchCall, SetCall, bind
+from jmsclient.trigger.declaration.binding import BatchCall, SetCall, bind, bind_handler
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -311,3 +311,21 @@ def test_join_handler_takes_no_history_transaction_and_batch_handler_no_list_of_
     with pytest.raises(ConfigurationError) as refused:
         kind(handle)
     assert "HistoryTransaction" not in str(refused.value).partition("; expected ")[2]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "batch", "advice"),
+    [
+        (list[dict], 1, r"list\[dict\]: set batch="),
+        (dict, 10, r"write list\[dict\]"),
+        (complex, 1, "no dependency injection"),
+        (list[complex], 10, r"expected HistoryTransaction, or list\[…\] of Message"),
+    ],
+)
+def test_unsuitable_annotation_gets_the_likely_remedy(annotation: Any, batch: int, advice: str) -> None:
+    def handle(value):
+        pass
+
+    handle.__annotations__["value"] = annotation
+    with pytest.raises(ConfigurationError, match=advice):
+        bind_handler(handle, batch=batch, join=None, transacted=False)
