@@ -8,6 +8,7 @@ from dataclasses import replace
 from itertools import compress, groupby
 from typing import Any, cast
 
+from jmsclient.errors import LeaseLostError
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
 from jmsclient.history.sql import statements, tables
 from jmsclient.history.sql.dialects import dialect_of
@@ -73,8 +74,8 @@ class EntryBatch:
             reply.cautious = True
         return all_replies
 
-    def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> list[Complete]:
-        """Run the `preamble` statements and apply the completions. Return those whose entries another owner holds."""
+    def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> None:
+        """Run the `preamble` statements and apply the completions. Raises LeaseLostError if another owner holds an entry."""
         completion = completions[0]
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
         # in `exchange`, which takes no predicate locks.
@@ -83,9 +84,25 @@ class EntryBatch:
             if self._dialect.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:
                     self._outbox.add(self._connection, completion.trigger, completion.outgoing)
-                return []
+                return
             preamble = ()
-        return list(compress(completions, [reply.lease_lost for reply in self.exchange(completions, preamble)]))
+        for completion, reply in zip(completions, self.exchange(completions, preamble), strict=True):
+            if reply.lease_lost:
+                raise LeaseLostError(
+                    f"trigger {completion.trigger!r}, id {completion.id!r}: another owner holds the entry; "
+                    "roll this transaction back"
+                )
+
+    def complete_and_commit(self, completions: Sequence[Complete]) -> bool:
+        """Complete a handler's entries and commit, in one round trip. Return False if the caller has to use `complete`."""
+        if any(completion.outgoing or completion.outcome == "joined" for completion in completions):
+            return False
+        return self._dialect.complete_and_commit(self._connection, self._namespace, completions, self._store_clock)
+
+    def expired_leases(self) -> list[Key]:
+        """Return the keys of the claims whose own rows show an expired lease. This scans the table."""
+        rows = run(self._connection, statements.EXPIRED_LEASES, (self._store_clock.now(self._connection),)).rows
+        return [cast("Key", tuple(map(self._dialect.decode_key_part, row))) for row in rows]
 
     def lookup(self, keys: Sequence[Key]) -> list[Entry | None]:
         """Return the unexpired entry of each key."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, describe_error
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
-from jmsclient.history.sql import mysql_driver
+from jmsclient.history.sql import mysql_driver, psycopg_scripts
 
 DRIVERS = {
     "sqlite3": "sqlite",
@@ -116,17 +116,12 @@ def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any]
 
     The driver quotes `values` into the text, because the server can bind values only to a single statement.
     """
-    raw, script = raw_connection(connection), "; ".join(statements).replace("?", "%s")
+    raw = raw_connection(connection)
     if raw is not connection and not connection.in_transaction():
         connection.begin()  # otherwise SQLAlchemy's commit() would do nothing
-    if driver_of(raw) != "psycopg":
-        return run(raw, script, values).rows
-    psycopg = sys.modules["psycopg"]
-    with psycopg.ClientCursor(raw, row_factory=psycopg.rows.tuple_row) as cursor:
-        cursor.execute(script, values or None)
-        while cursor.nextset():
-            pass
-        return cursor.fetchall() if cursor.pgresult.nfields else ()
+    if driver_of(raw) == "psycopg":
+        return psycopg_scripts.execute(raw, statements, values)
+    return run(raw, "; ".join(statements), values).rows
 
 
 def _required_settings(driver: str) -> dict[str, Any]:

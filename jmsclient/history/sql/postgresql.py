@@ -20,9 +20,9 @@ from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
 _SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
 # All releases take these locks in the same order, so that workers of different versions do not deadlock.
-_LOCK = """SELECT count(pg_advisory_xact_lock(name))
+LOCK = """SELECT count(pg_advisory_xact_lock(name))
     FROM (SELECT hashtextextended(json_array_elements_text(?), 5064) AS name ORDER BY 1) AS names"""
-_UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
+UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
         attempt, started_at, updated_at, expires_at, outcome, owner, body_hash, copies, version)
     SELECT namespace, trigger, source, unnest(ids), state, unnest(tokens), trunc(now * 1000000), now + lease,
         1, now, now, now + ttl, outcome, owner, decode(hash, 'hex'), 0, {VERSION}
@@ -52,13 +52,23 @@ def lock_and_upsert(
     Returns:
         The reply to each command, or None for a command that the caller still has to apply.
     """
+    rows = run_script(connection, [*preamble, LOCK, UPSERT], upsert_values(namespace, commands, clock_offset))
+    return upsert_replies(commands, rows)
+
+
+def upsert_values(namespace: str, commands: Sequence[Command], clock_offset: float) -> tuple[Any, ...]:
+    """Return the values for `LOCK` followed by `UPSERT`."""
     counts = Counter([command.id for command in commands])
     batches: dict[tuple[Any, ...], list[Command]] = {}
     for command in commands:
         if counts[command.id] == 1 and (shared := _shared_values(command)):  # commands for one id must run in order
             batches.setdefault(shared, []).append(command)
     records = [_batch_as_json_record(namespace, shared, batch) for shared, batch in batches.items()]
-    rows = run_script(connection, [*preamble, _LOCK, _UPSERT], (_lock_names(namespace, commands), clock_offset, _to_json(records)))
+    return _lock_names(namespace, commands), clock_offset, _to_json(records)
+
+
+def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Reply | None]:
+    """Return the reply to each command from the rows of `UPSERT`, or None for a command that it has not applied."""
     written = {row[0]: row for row in rows}
     return [
         Reply(True, None, command.token, row[1], row[2]) if (row := written.get(escape(command.id))) else None
@@ -68,7 +78,7 @@ def lock_and_upsert(
 
 def lock(connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
     """Run the `preamble` statements and lock all entries, in one round trip."""
-    run_script(connection, [*preamble, _LOCK], (_lock_names(namespace, commands),))
+    run_script(connection, [*preamble, LOCK], (_lock_names(namespace, commands),))
 
 
 def read(connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:

@@ -99,6 +99,10 @@ class SqlSource(ABC):
         self._connect_threads = _connector_pool()
         self._handler_connections: set[Any] = set()
         """The connections that handlers are using."""
+        self._is_committed: dict[Any, bool] = {}
+        """The lent connections, each with whether the history has committed its transaction."""
+        self.direct_commits = False
+        """Whether the history may send a COMMIT with its own statements, because no framework has to see the commit."""
 
     @contextmanager
     def transaction(
@@ -115,6 +119,7 @@ class SqlSource(ABC):
         """
         connection = self._connect(for_handler=limit is None)
         raw = raw_connection(connection)
+        self._is_committed[connection] = False
         try:
             with self._watchdog.limit(raw, limit or self._time_limit), history_errors(connection):
                 self._begin(connection)
@@ -122,17 +127,20 @@ class SqlSource(ABC):
                     self._begin_sqlite(raw, wait, writes, flush)
                 if limit is not None:
                     yield connection
-                    self._commit(connection)
+                    if not self._is_committed.get(connection):
+                        self._commit(connection)
             if limit is None:
                 self._handler_connections.add(connection)
                 yield connection
-                with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
-                    self._commit(connection)
+                if not self._is_committed.get(connection):
+                    with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
+                        self._commit(connection)
         except BaseException as error:
             self._roll_back(connection, raw, error)
             raise
         finally:
             self._handler_connections.discard(connection)
+            self._is_committed.pop(connection, None)
         if reset_session(raw, self._watchdog, self._time_limit):
             self._release(connection)
         else:
@@ -145,6 +153,14 @@ class SqlSource(ABC):
 
         with shared(connection, twin := async_twin(connection)):
             yield twin
+
+    def may_commit_directly(self, connection: Any) -> bool:
+        """Return whether this source has lent the connection and allows `direct_commits`."""
+        return self.direct_commits and connection in self._is_committed
+
+    def mark_committed(self, connection: Any) -> None:
+        """Record that the history has committed the transaction of a lent connection."""
+        self._is_committed[connection] = True
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
@@ -259,6 +275,7 @@ class DriverSource(SqlSource):
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
+        self.direct_commits = True
         self._connect_function = connect
         self._idle: dict[Any, int] = {}
         """The idle connections, each with the timer that closes it.

@@ -11,17 +11,16 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any
-from uuid import uuid4
+from typing import Any, cast
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.concurrency.task_bridge import current_bridge
-from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError
 from jmsclient.events import emit
 from jmsclient.history.contract import (
     OPERATION_TIMEOUT,
@@ -40,19 +39,16 @@ from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.drivers import (
-    RELEASE_SAVEPOINT,
     TIMEOUT_MARGIN,
     atomic,
-    checking_savepoint,
-    handler_errors,
     history_errors,
     raw_connection,
     run,
 )
 from jmsclient.history.sql.failover import FailoverDetector
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
+from jmsclient.history.sql.handler_runs import HandlerRuns, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import Key, list_namespaces, parked_from_row
+from jmsclient.history.sql.rows import list_namespaces, parked_from_row
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sources import open_source, reset_session
 from jmsclient.history.sql.watchdog import TICK, Watchdog
@@ -64,14 +60,9 @@ SWEEP_BATCH_SIZE = 500
 NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
 """The limit on the history's own concurrent calls. Without it, a stalled database would open one connection per trigger."""
-DEFAULT_LEASE = 30.0
 DEAD_TRANSACTION_CHECK_INTERVAL = 2.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
-# A call's time limit grows by one operation timeout each time its outgoing messages reach this count, and each time they reach
-# this size.
-OUTGOING_MESSAGES_PER_EXTRA_TIMEOUT = 2000
-OUTGOING_BYTES_PER_EXTRA_TIMEOUT = 4 << 20
 SEPARATE_DATABASES_TEXT = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
@@ -132,11 +123,9 @@ class SqlHistory(DocumentHistory):
         yet.
         """
         self._may_lack_notices = create
-        self._in_snapshot: set[tuple[Key, str]] = set()
-        """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
-        self._transactional_triggers: set[str] = set()
-        self._leases: dict[str, float | None] = {}
-        """The lease duration of each trigger's latest claim, in seconds."""
+        self._runs = HandlerRuns(
+            namespace, self._source, self._watchdog, self._time_limit, reading=self._reading, batch=self._batch
+        )
         self._has_server = False
         self._dead_transaction_check_at = math.inf
         writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
@@ -154,15 +143,15 @@ class SqlHistory(DocumentHistory):
             return []
         self.prepare()
         self._failover.watch()
-        flush = not all(map(self._may_skip_flush, commands))
-        with self._connection(self._timeout_for(commands), flush=flush) as connection:
-            preamble = dialect_of(connection).limit_transaction(connection, self._timeout, flush=flush)
-            replies = self._batch(connection).exchange(
-                commands, preamble, self._failover.since_loss(connection, commands, preamble)
-            )
+        flush = not all(map(self._runs.may_skip_flush, commands))
+        with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as connection:
+            if flush or (replies := self._claim_and_commit(connection, cast("Sequence[Claim]", commands))) is None:
+                preamble = dialect_of(connection).limit_transaction(connection, self._timeout, flush=flush)
+                since_loss = self._failover.since_loss(connection, commands, preamble)
+                replies = self._batch(connection).exchange(commands, preamble, since_loss)
         if self._has_server:
             self._failover.record_batch(commands, replies)
-            self._record_claims(commands, replies)
+            self._runs.record_claims(commands, replies)
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
 
@@ -184,7 +173,7 @@ class SqlHistory(DocumentHistory):
             self._failover.watch()
             if (now := time.monotonic()) >= self._dead_transaction_check_at:
                 self._dead_transaction_check_at = now + DEAD_TRANSACTION_CHECK_INTERVAL
-                self._end_dead_blockers()
+                self._runs.end_dead_blockers()
         return self._read_parked(statements.DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
@@ -285,7 +274,10 @@ class SqlHistory(DocumentHistory):
         completions = as_completions(completion)
         raw = raw_connection(connection)
         try:
-            with self._prepare_for_handler(connection, completions, caller_commits=True):
+            if completions:
+                with history_errors(connection):
+                    self._create_tables_in(connection)
+            with self._runs.prepare(connection, completions, caller_commits=True):
                 yield HistoryTransaction(connection)
         finally:
             reset_session(raw, self._watchdog, self._time_limit)
@@ -296,13 +288,13 @@ class SqlHistory(DocumentHistory):
         Returns:
             The context manager that ends the transaction, its connection, and the context manager to run the handler in.
         """
-        deadline = time.monotonic() + self._lease_of(completions)
+        deadline = time.monotonic() + self._runs.lease_of(completions)
         while True:
             self._check_open()
             try:
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._time_limit))
-                    handler_context = self._prepare_for_handler(connection, completions, caller_commits=False)
+                    handler_context = self._runs.prepare(connection, completions, caller_commits=False)
                     self.transaction_standstill = None
                     return block.pop_all(), connection, handler_context
             except ConnectionsExhaustedError as error:
@@ -313,51 +305,6 @@ class SqlHistory(DocumentHistory):
             if (bridge := current_bridge()) is not None:
                 bridge.raise_if_cancelled()
             time.sleep(TICK)
-
-    def _prepare_for_handler(
-        self, connection: Any, completions: Sequence[Complete], *, caller_commits: bool
-    ) -> AbstractContextManager[None]:
-        """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
-        raw, dialect, lease = raw_connection(connection), dialect_of(connection), self._lease_of(completions)
-        label = label_of(self._key(completions[0]) if completions else [uuid4().hex]) if dialect.has_server else ""
-        context = MonitorContext(lease, self._time_limit, self._watchdog, self._reading, self._end_dead_blockers)
-        monitor = dialect.monitor(raw, label, context)
-        with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
-            snapshot = dialect.begin_handler(connection, label, lease + self._time_limit if monitor else None)
-        preamble = dialect.end_handler(connection, lease if caller_commits else self._time_limit, resets=not caller_commits)
-        return self._handler_context(connection, completions, snapshot, monitor, preamble)
-
-    @contextmanager
-    def _handler_context(
-        self,
-        connection: Any,
-        completions: Sequence[Complete],
-        snapshot: bool,
-        monitor: HandlerMonitor | None,
-        preamble: Sequence[str],
-    ) -> Iterator[None]:
-        """Run the handler in the `with` block, and then write its completions, which lock their entries until the commit."""
-        raw = raw_connection(connection)
-        # If the handler works on a snapshot, lease renewals go to a separate row. If they changed the entry's row, a handler that
-        # outlasts one renewal could never commit. A takeover by another worker does change the entry's row, so it still makes the
-        # handler's transaction roll back.
-        claims = {(self._key(completion), completion.token) for completion in completions} if snapshot else set()
-        self._in_snapshot.update(claims)
-        try:
-            with handler_errors(connection), monitor.watching() if monitor else nullcontext():
-                yield
-            with (
-                self._watchdog.limit(raw, self._timeout_for(completions)),
-                history_errors(connection),
-                checking_savepoint(connection),
-            ):
-                if not completions:
-                    run(connection, RELEASE_SAVEPOINT)
-                else:
-                    self._complete(connection, completions, *preamble)
-                    self._transactional_triggers.add(completions[0].trigger)
-        finally:
-            self._in_snapshot.difference_update(claims)
 
     def complete_in(
         self,
@@ -388,57 +335,33 @@ class SqlHistory(DocumentHistory):
             trigger=trigger, id=stored_id(id), source=source, token=token, outcome=outcome, history_ttl=history_ttl
         )
         with atomic(connection):
-            self._complete(connection, [completion])
+            self._create_tables_in(connection)
+            self._batch(connection).complete([completion], ())
 
-    def _complete(self, connection: Any, completions: Sequence[Complete], *preamble: str) -> None:
-        if self._create and not self._prepared and tables.missing(connection):  # this may be the first use of the history
+    def _create_tables_in(self, connection: Any) -> None:
+        """Create missing tables in the caller's transaction, because this may be the first use of the history."""
+        if self._create and not self._prepared and tables.missing(connection):
             if dialect_of(connection).has_transactional_ddl:
                 tables.create(connection)
             else:
                 self.prepare()
-        if lost := self._batch(connection).complete(completions, preamble):
-            raise LeaseLostError(
-                f"trigger {lost[0].trigger!r}, id {lost[0].id!r}: another owner holds the entry; roll this transaction back"
-            )
 
     # -- internals ----------------------------------------------------------------------------------------------------
 
-    def _key(self, command: Command) -> Key:
-        return (self.namespace, command.trigger, command.source, command.id)
-
     def _batch(self, connection: Any) -> EntryBatch:
-        return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._in_snapshot)
+        return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot)
 
-    def _record_claims(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
-        """Record the claims' leases, and end the transactions of earlier runs, whose locks would block the next run."""
-        labels = []
-        for command, reply in zip(commands, replies, strict=True):
-            if isinstance(command, Claim):
-                self._leases[command.trigger] = command.lease
-                if command.take_over and reply.done and reply.attempt > 1:
-                    labels.append(label_of(self._key(command)))
-        if labels:
-            # If this fails, the idle timeout still ends those transactions.
-            with suppress(HistoryUnavailableError), self._reading() as connection:
-                dialect_of(connection).terminate(connection, labels)
-
-    def _end_dead_blockers(self) -> None:
-        """End the blocking transactions whose leases have expired.
-
-        Taking over their messages would end them too, but no message is taken over while all handlers are waiting for their locks.
-        """
-        with suppress(HistoryUnavailableError), self._reading() as connection:
-            dialect = dialect_of(connection)
-
-            def expired() -> dict[str, Key]:
-                rows = run(connection, statements.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
-                keys: list[Any] = [tuple(map(dialect.decode_key_part, row)) for row in rows]
-                return {label_of(key): key for key in keys}
-
-            if keys := dialect.dead_blockers(connection, expired):
-                # `lookup` also reads the lease renewals that are stored in separate rows.
-                entries = zip(keys, self._batch(connection).lookup(keys), strict=True)
-                dialect.terminate(connection, [label_of(key) for key, entry in entries if entry and not entry.lease_left])
+    def _claim_and_commit(self, connection: Any, claims: Sequence[Claim]) -> list[Reply] | None:
+        """Claim new ids in one round trip. Return None if the claims have to be applied in the usual way."""
+        if not self._source.may_commit_directly(connection) or not all(claim.undeterred and not claim.decided for claim in claims):
+            return None
+        replies = dialect_of(connection).claim_and_commit(connection, self.namespace, claims, self._store_clock, self._timeout)
+        if replies is not None:
+            self._source.mark_committed(connection)
+            since_loss = self._failover.since_loss(connection, claims, ())
+            for claim, reply in zip(claims, replies, strict=True):
+                reply.cautious = since_loss < claim.history_ttl
+        return replies
 
     def _may_update_entries(self) -> bool:
         with suppress(HistoryUnavailableError), self._writing() as connection:
@@ -446,30 +369,12 @@ class SqlHistory(DocumentHistory):
             return True
         return False
 
-    def _lease_of(self, completions: Sequence[Complete]) -> float:
-        return (self._leases.get(completions[0].trigger) if completions else None) or DEFAULT_LEASE
-
-    def _timeout_for(self, commands: Iterable[Command]) -> float:
-        """Return the seconds that these commands may take."""
-        sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
-        return self._time_limit * (
-            1 + len(sizes) // OUTGOING_MESSAGES_PER_EXTRA_TIMEOUT + sum(sizes) // OUTGOING_BYTES_PER_EXTRA_TIMEOUT
-        )
-
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
         now = time.monotonic()
         is_new_shortage, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
         if is_new_shortage:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
-
-    def _may_skip_flush(self, command: Command) -> bool:
-        """Return whether this command may be lost in a power failure, so that it needs no flush to disk.
-
-        That is true for the claim of a handler that runs in a transaction. The handler's commit flushes the claim too, and until
-        that commit the message is New whether or not the claim exists.
-        """
-        return isinstance(command, Claim) and command.take_over and command.trigger in self._transactional_triggers
 
     def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
         with self._reading() as connection:

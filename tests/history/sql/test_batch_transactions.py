@@ -13,10 +13,11 @@ import sqlalchemy
 
 from jmsclient import ConfigurationError, Delivery, Message, Middleware, Retry, TransientError, Worker
 from jmsclient.history import HistoryTransaction, SqlHistory
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.drivers import database_of, run
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import named, verbs
+from tests.support.servers import mariadb
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-48")
@@ -24,8 +25,9 @@ pytestmark = pytest.mark.rule("TR-48")
 QUEUE, INVOICES, ERRORS = "queue:///orders", "queue:///invoices", "queue:///errors"
 ORDERS = ["a", "b", "c", "d"]
 OTHERS = ["a", "c", "d"]
-SERVERS = [pytest.param(kind, marks=pytest.mark.real) for kind in ("psycopg", "sqlalchemy")]
+SERVERS = [pytest.param(kind, marks=pytest.mark.real) for kind in ("psycopg", "sqlalchemy", "pymysql")]
 on_servers = pytest.mark.parametrize("shop", SERVERS, indirect=True)
+on_postgresql = pytest.mark.parametrize("shop", SERVERS[:2], indirect=True)
 
 
 class Shop:
@@ -78,6 +80,8 @@ def shop(request, tmp_path):
             source = partial(sqlite3.connect, tmp_path / "shop.db", TIMEOUT)
         elif request.param == "psycopg":
             source = partial(psycopg.connect, request.getfixturevalue("postgresql_url"))
+        elif request.param == "pymysql":
+            source = partial(mariadb.connect, request.getfixturevalue("mysql_url"))
         else:
             source = sqlalchemy.create_engine(request.getfixturevalue("postgresql_url").replace(":", "+psycopg:", 1))
             stack.callback(source.dispose)
@@ -165,13 +169,14 @@ def test_message_that_another_worker_took_over_does_not_run_again(shop):
 def test_lost_connection_reruns_the_batch(shop):
     def disconnect_once(deliveries, connection):
         if len(shop.calls) == 1:
-            run(connection, "SELECT pg_terminate_backend(pg_backend_pid())")
+            is_mysql = database_of(connection) == "mysql"
+            run(connection, "KILL CONNECTION_ID()" if is_mysql else "SELECT pg_terminate_backend(pg_backend_pid())")
 
     shop.process(disconnect_once)
     assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, ORDERS, [])
 
 
-@on_servers
+@on_postgresql
 def test_deferred_constraint_fails_only_its_message(shop):
     shop.execute(f"CREATE TABLE {shop.table}_lines (name VARCHAR(9) REFERENCES {shop.table} DEFERRABLE INITIALLY DEFERRED)")
 

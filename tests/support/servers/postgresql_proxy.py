@@ -114,7 +114,7 @@ class PostgresqlProxy:
 
     def _reached(self, step: Step) -> Silence | None:
         with self._lock:
-            delivered = step.statement != "COMMIT" or (step, True) not in self._silenced
+            delivered = not step.statement.endswith("COMMIT") or (step, True) not in self._silenced
             silences = self._armed
             if silences is None or (step, delivered) in self._silenced:
                 return None

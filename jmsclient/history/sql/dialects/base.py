@@ -141,6 +141,24 @@ class Dialect(ABC):
     def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
         """Complete a claim that has the completion's token and no parked copy. Return False if the entry is no such claim."""
 
+    def claim_and_commit(
+        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+    ) -> list[Reply] | None:
+        """Claim new ids and commit in one round trip, which need not wait for the disk. `seconds` limits the waits for locks.
+
+        Returns:
+            The replies, or None if the caller has to apply all the claims in the usual way. Some may then have been committed.
+        """
+        return None
+
+    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
+        """Check the handler's savepoint, complete claims that have the completions' tokens, and commit, in one round trip.
+
+        Returns:
+            False if the transaction is still open with its savepoint, and the caller has to apply the completions in the usual way.
+        """
+        return False
+
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         """Lock the commands' entries against other writers, including entries that do not exist yet."""
 

@@ -13,14 +13,15 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from jmsclient.errors import HistorySetupError
 from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
+from jmsclient.history.failures import mysql_error_number
 from jmsclient.history.sql import marks, mysql_monitor, mysql_tables, statements
 from jmsclient.history.sql.dialects.base import Dialect, Write
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result, raw_connection, run
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result, errors_of, raw_connection, run
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
 from jmsclient.history.sql.mysql_monitor import LOCK_NAME, MysqlMonitor
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
@@ -28,6 +29,8 @@ from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORD
 
 if TYPE_CHECKING:
     from jmsclient.history.sql.tables import StoreClock
+
+C = TypeVar("C", bound=Command)
 
 
 def _upsert(statement: str) -> str:
@@ -42,6 +45,7 @@ _NOW = "@@timestamp + ?"
 # The driver reports the argument of LAST_INSERT_ID, which is the fencing token if the row is new, and otherwise 0.
 _CLAIM = f"""{INSERT_CLAIM} VALUES ({NEW_CLAIM_VALUES}, LAST_INSERT_ID(FLOOR(({_NOW}) * 1000000)),
     {_NOW}, {_NOW}, {_NOW}, {_NOW}) ON DUPLICATE KEY UPDATE revision = revision + LAST_INSERT_ID(0)"""
+_CLAIM_ROW = f"({NEW_CLAIM_VALUES}, @jmsclient_fencing_token := FLOOR(({_NOW}) * 1000000), {_NOW}, {_NOW}, {_NOW}, {_NOW})"
 _COMPLETE = statements.COMPLETE_OWN.format(time=_NOW)
 # At REPEATABLE READ, a handler's transaction reads the current version of a row only after it has changed that row.
 _LOCK = f"""INSERT INTO jmsclient_entries ({_KEY_COLUMNS}, revision, state, token, fencing_token, attempt, started_at, updated_at,
@@ -62,6 +66,7 @@ _WITHOUT_TRANSACTIONS = f"""SELECT table_name, engine {_TABLES}
 _UNDO = "_jmsclient_undo"
 """The attribute of a driver connection that holds the assignments with which `reset` restores its session, by variable."""
 _MAX_LISTED_TABLES = 5
+_DUPLICATE_KEY, _SIGNALLED = 1062, 1644
 
 
 class MysqlDialect(Dialect):
@@ -120,8 +125,12 @@ class MysqlDialect(Dialect):
     def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
         _undo_of(connection)["label"] = _RELEASE_LABEL
         # The connection of an earlier run holds the lock for a moment after it was terminated.
-        run(connection, f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)", (label,))
-        run(connection, SET_SAVEPOINT)
+        take_label = f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)"
+        if _has_blocks(connection):
+            run(connection, _block(take_label, SET_SAVEPOINT), (label,))
+        else:
+            run(connection, take_label, (label,))
+            run(connection, SET_SAVEPOINT)
         return True  # MariaDB's `innodb_snapshot_isolation` may be on, and asking costs more than assuming it
 
     def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
@@ -144,16 +153,43 @@ class MysqlDialect(Dialect):
         return [keys[label] for label in mysql_monitor.holders(connection, list(keys))]
 
     def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
-        offset = clock.server_time_offset()
-        times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
-        _run_after(connection, preamble, _CLAIM, (*key, claim.token, claim.owner, claim.body_hash, *times))
+        _run_after(connection, preamble, _CLAIM, _claim_values(key, claim, clock))
         fencing_token = raw_connection(connection).insert_id()
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
     def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
-        offset = clock.server_time_offset()
-        values = (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
-        return _run_after(connection, preamble, _COMPLETE, values).count == 1
+        return _run_after(connection, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
+
+    def claim_and_commit(
+        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+    ) -> list[Reply] | None:
+        if not _has_blocks(raw) or len(claims) > _ROWS_PER_STATEMENT:
+            return None
+        rows = [_claim_values(key, claim, clock) for key, claim in _in_lock_order(namespace, claims)]
+        limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
+        insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
+        try:
+            [(fencing_token,)] = run(raw, _block(insert, "COMMIT", "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
+        except errors_of(raw) as error:
+            if mysql_error_number(error) != _DUPLICATE_KEY:
+                raise
+            raw.rollback()
+            return None
+        return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
+
+    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
+        if not _has_blocks(raw) or len(completions) > _ROWS_PER_STATEMENT:
+            return False
+        rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
+        updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
+        try:
+            run(raw, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, "COMMIT", f"SET {_RELEASE_LABEL}"), _flatten(rows))
+        except errors_of(raw) as error:
+            if mysql_error_number(error) != _SIGNALLED:
+                raise
+            return False
+        del vars(raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
+        return True
 
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         # All writers lock in the same order, so that they do not deadlock.
@@ -247,6 +283,34 @@ class MysqlDialect(Dialect):
 
 
 _RELEASE_LABEL = "@jmsclient_label = RELEASE_LOCK(@jmsclient_label)"
+
+
+def _has_blocks(connection: Any) -> bool:
+    """Return whether a connection can run several statements in one round trip, as PyMySQL can on MariaDB.
+
+    The protocol's multi-statement mode is not used, because it would also apply to the handler's statements.
+    """
+    return "MariaDB" in getattr(raw_connection(connection), "server_version", "")
+
+
+def _block(*parts: str) -> str:
+    """Return a compound statement, which ends at the first error."""
+    return f"BEGIN NOT ATOMIC {'; '.join(parts)}; END"
+
+
+def _in_lock_order(namespace: str, commands: Sequence[C]) -> list[tuple[Key, C]]:
+    return sorted((((namespace, c.trigger, c.source, c.id), c) for c in commands), key=lambda pair: pair[0])
+
+
+def _claim_values(key: Key, claim: Claim, clock: StoreClock) -> tuple[Any, ...]:
+    offset = clock.server_time_offset()
+    times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
+    return (*key, claim.token, claim.owner, claim.body_hash, *times)
+
+
+def _completion_values(key: Key, completion: Complete, clock: StoreClock) -> tuple[Any, ...]:
+    offset = clock.server_time_offset()
+    return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 
 
 def _set_until_reset(connection: Any, **settings: int) -> str:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from jmsclient.errors import HistorySetupError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
-from jmsclient.history.sql import marks, postgresql, statements
+from jmsclient.history.sql import marks, postgresql, postgresql_commits, statements
 from jmsclient.history.sql.dialects.base import Dialect
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, driver_of, raw_connection, run, run_script
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, TransactionMonitor, blockers, check_standby, terminate
@@ -116,6 +116,18 @@ class PostgresqlDialect(Dialect):
         offset, expiry = _as_text(clock.server_time_offset(), clock.server_time_offset() + completion.history_ttl)
         values = ("\x1f".join(parts), completion.outcome, offset, offset, expiry, *parts, completion.token, offset, "Infinity")
         return bool(run_script(connection, [*preamble, _LOCK, _COMPLETE], values))
+
+    def claim_and_commit(
+        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+    ) -> list[Reply] | None:
+        if driver_of(raw) != "psycopg":
+            return None
+        preamble = self.limit_transaction(raw, seconds, flush=False)
+        replies = postgresql_commits.claim(raw, namespace, claims, preamble, clock.server_time_offset())
+        return cast("list[Reply]", replies) if all(replies) else None
+
+    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
+        return driver_of(raw) == "psycopg" and postgresql_commits.complete(raw, namespace, completions, clock.server_time_offset())
 
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         postgresql.lock(connection, namespace, commands, preamble)
