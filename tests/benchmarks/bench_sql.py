@@ -26,10 +26,11 @@ from bench_trigger import Q, flushed, messages, redis_port
 import jmsclient
 from jmsclient import Message, Worker
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, open_history
+from tests.support.servers import mariadb
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 
 BODY = "x" * 100
-PLACEHOLDER = {"PostgreSQL": "%s", "SQLite": "?"}
+PLACEHOLDER = {"PostgreSQL": "%s", "MariaDB": "%s", "SQLite": "?"}
 
 
 @cache
@@ -41,21 +42,34 @@ def _server(fsync: str) -> str:
     return server.url
 
 
+@cache
+def _mariadb() -> str:
+    if (program := mariadb.mariadb_program()) is None:
+        raise BenchmarkSkipped("MariaDB is not installed")
+    server = mariadb.MariadbServer(program, fsync=True)
+    atexit.register(server.stop)
+    return server.url
+
+
 @contextmanager
 def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
     """Yield a function that connects to a database with empty tables."""
     with tempfile.TemporaryDirectory(prefix="bench-sql-") as folder:
         sqlite = engine == "SQLite"
-        connect = partial(sqlite3.connect, Path(folder, "shop.db"), 60) if sqlite else partial(psycopg.connect, _server(fsync))
-        with closing(connect()) as connection:
-            connection.execute("PRAGMA journal_mode = WAL" if sqlite else "DROP TABLE IF EXISTS inbox, orders, jmsclient_entries")
-            connection.execute("CREATE TABLE inbox (id TEXT PRIMARY KEY)")
-            connection.execute("CREATE TABLE orders (body TEXT)")
+        if sqlite:
+            connect = partial(sqlite3.connect, Path(folder, "shop.db"), 60)
+        else:
+            connect = partial(mariadb.connect, _mariadb()) if engine == "MariaDB" else partial(psycopg.connect, _server(fsync))
+        with closing(connect()) as connection, closing(connection.cursor()) as cursor:
+            drop = "DROP TABLE IF EXISTS inbox, orders, jmsclient_entries, jmsclient_clock"
+            cursor.execute("PRAGMA journal_mode = WAL" if sqlite else drop)
+            cursor.execute("CREATE TABLE inbox (id VARCHAR(100) PRIMARY KEY)")
+            cursor.execute("CREATE TABLE orders (body TEXT)")
             connection.commit()
         yield connect
 
 
-def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert: str | None = None) -> float:
+def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert: str | None = None, batch: int = 1) -> float:
     """Return messages per second, from the first handler call to the last completion."""
     url, calls, last_call = f"embedded:{uuid4().hex}", count(1), threading.Event()
     started = 0.0
@@ -69,13 +83,20 @@ def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert
 
     def book(message: Message, transaction: HistoryTransaction) -> None:
         handle(message)
-        transaction.connection.execute(insert, (BODY,))
+        transaction.connection.cursor().execute(insert, (BODY,))
+
+    def book_many(batch: list[Message], transaction: HistoryTransaction) -> None:
+        for message in batch:
+            handle(message)
+        transaction.connection.cursor().executemany(insert, [(BODY,)] * len(batch))
 
     with history, jmsclient.connect(url) as broker:
         producer = broker.create_session().create_producer(Q, persistent=False)
         producer.send_many([Message(BODY, properties={"uuid": str(index)}) for index in range(number)])
         worker = Worker(url, history=history)
-        worker.trigger(Q, prefetch=1000, concurrency=concurrency)(book if insert else handle)
+        worker.trigger(Q, prefetch=1000, concurrency=concurrency, batch=batch)(
+            book_many if batch > 1 else book if insert else handle
+        )
         with worker:
             assert last_call.wait(300)
             while worker.triggers[Q].pipeline.counters.completed < number:
@@ -95,21 +116,26 @@ def on_redis(size: Size) -> float:
     return _worker_rate(open_history(f"redis://127.0.0.1:{redis_port()}/0"), messages(size), 32)
 
 
-def in_transaction(engine: str, concurrency: int, size: Size) -> float:
+def in_transaction(engine: str, concurrency: int, size: Size, batch: int = 1) -> float:
     with _database(engine) as connect:
         insert = f"INSERT INTO orders VALUES ({PLACEHOLDER[engine]})"
-        return _worker_rate(SqlHistory(connect), messages(size) // 2, concurrency, insert)
+        return _worker_rate(SqlHistory(connect), messages(size) // 2, concurrency, insert, batch)
 
 
 def by_hand(engine: str, concurrency: int, size: Size) -> float:
     """Insert the id and the row in one transaction, on a connection per thread. No broker is involved."""
     number, value = messages(size) // 2, PLACEHOLDER[engine]
+    remember = f"INSERT INTO inbox VALUES ({value}) ON CONFLICT DO NOTHING"
+    if engine == "MariaDB":
+        remember = f"INSERT IGNORE INTO inbox VALUES ({value})"
 
     def loop(first: int) -> float:
         with closing(connect()) as connection:
             for index in range(first, number, concurrency):
-                if connection.execute(f"INSERT INTO inbox VALUES ({value}) ON CONFLICT DO NOTHING", (str(index),)).rowcount:
-                    connection.execute(f"INSERT INTO orders VALUES ({value})", (BODY,))
+                cursor = connection.cursor()
+                cursor.execute(remember, (str(index),))
+                if cursor.rowcount:
+                    connection.cursor().execute(f"INSERT INTO orders VALUES ({value})", (BODY,))
                 connection.commit()
             return time.perf_counter()
 
@@ -125,9 +151,16 @@ RATIOS = (
             name=f"SQL history: {engine} transaction, concurrency {concurrency}, to a hand-written loop",
             ours=partial(in_transaction, engine, concurrency),
             theirs=partial(by_hand, engine, concurrency),
-            target=0.5,
+            target=0.4 if engine == "MariaDB" else 0.5,
             pairs=3,
         )
-        for engine, concurrency in (("PostgreSQL", 32), ("PostgreSQL", 1), ("SQLite", 1))
+        for engine, concurrency in (("PostgreSQL", 32), ("PostgreSQL", 1), ("MariaDB", 32), ("MariaDB", 1), ("SQLite", 1))
+    ),
+    Ratio(
+        name="SQL history: PostgreSQL transaction, batches of 50, to a hand-written loop that commits each message",
+        ours=partial(in_transaction, "PostgreSQL", 1, batch=50),
+        theirs=partial(by_hand, "PostgreSQL", 1),
+        target=3,
+        pairs=3,
     ),
 )
