@@ -98,6 +98,11 @@ def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visi
     click_link(page, "Dead letters")
     wait_for_text(page, "109 of 110 have this text")
     assert page.locator(".lead").inner_text() == "no price"
+    with shop.connection.create_session(AcknowledgeMode.CLIENT) as session:  # the count dips, as when RabbitMQ is searched
+        assert session.create_consumer("DLQ").receive(30) is not None
+        page.locator("#tabs a", has_text="Dead letters", has_not_text="110").wait_for()
+    page.locator("#tabs a", has_text="110").wait_for()
+    assert page.locator(".head button").inner_text() == "Refresh"
     press(page, "Retry to…")
     page.get_by_label("Destination", exact=True).fill("repaired")
     confirm(page, "Retry")

@@ -99,7 +99,7 @@ export const icon = (name) =>
 
 /** Let the long names in a text wrap after their separators, as in `PROD.PAYMENTS.` and `FAILED`, instead of within a word. */
 export const wrappable = (text) =>
-	text.split(/(\S{16,})/).map((part, index) => (index % 2 ? part.split(/(?<=[._/:,])(?=\p{L})/u).map(withBreakBefore) : part));
+	text.split(/(\S{16,})/).map((part, index) => (index % 2 ? part.split(/(?<=[._/:,])(?=\p{L}|\d+\p{L})/u).map(withBreakBefore) : part));
 const withBreakBefore = (part, index) => [index > 0 && h("wbr"), part];
 
 export const button = (label, onclick, attrs) => h("button", { type: "button", onclick, ...attrs }, label);

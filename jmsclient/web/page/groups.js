@@ -40,7 +40,7 @@ const groupRow = (group, { heading, source }, open) =>
 			{ href: hashFor(page.path[0], group.reason), "data-row": group.reason, "aria-current": open && "true" },
 			h("span", { class: "what" }, wrappable(heading)),
 			h("span", { class: "count" }, page.handled.get(group.reason) ?? number(remaining(group))),
-			h("small", null, [source, hasTypicalText(group) && group.text].filter(Boolean).join(": ")),
+			[hasTypicalText(group) && group.text, source].filter(Boolean).map((line) => h("small", null, line)),
 		),
 	);
 

@@ -1,7 +1,7 @@
 /* Components for message lists and the details pane. A list is reloaded only at the user's request. */
 
 import { button, h, icon, memoize } from "./elements.js";
-import { loadMore, newMessageCount, refresh } from "./server.js";
+import { loadMore, newMessageCount, openReason, refresh } from "./server.js";
 import { page, render } from "./state.js";
 import { dateTime, number } from "./words.js";
 
@@ -14,7 +14,7 @@ export function messageRows(hrefOf, subtitleOf, selectable) {
 		const rowState = [page.handled.get(message.key), page.selected.has(message.key), page.message?.key === message.key];
 		return memoize(message, rowState, () => messageRow(message, hrefOf(message), subtitleOf(message), selectable, ...rowState));
 	});
-	const remaining = list.total - list.items.length;
+	const remaining = page.handled.has(openReason()?.reason) ? 0 : list.total - list.items.length;
 	return [
 		h("ul", { class: "rows" }, rows),
 		remaining > 0 && h("p", { class: "next" }, button(`Show ${Math.min(100, remaining)} more of ${number(list.total)}`, loadMore)),

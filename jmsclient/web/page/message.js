@@ -60,7 +60,7 @@ export function messageView(back) {
 			{ class: `state ${level}` },
 			icon(level),
 			state,
-			message.since > 0 && message.state !== "decided" && ` for ${elapsed(message.since)}`,
+			message.since > 0 && !["decided", "refused"].includes(message.state) && ` for ${elapsed(message.since)}`,
 		),
 		h("h1", { class: "id" }, message.id),
 		h("p", { class: "facts" }, wrappable(facts.filter(Boolean).join(" · "))),

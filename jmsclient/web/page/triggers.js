@@ -8,12 +8,13 @@ import { duration, elapsed, number, pluralize, rate } from "./words.js";
 
 export function triggersTable(triggers) {
 	const rows = triggers.map((trigger) => {
+		const sources = trigger.destinations.join(", ");
 		const busy = trigger.running;
 		const longRunCount = trigger.long_runs.length;
 		return row(
 			`trigger:${trigger.key}`,
 			trigger.name,
-			trigger.state !== "enabled" ? trigger.state : h("span", { class: "from" }, `from ${trigger.destinations.join(", ")}`),
+			trigger.state !== "enabled" ? trigger.state : sources !== trigger.name && h("span", { class: "from" }, `from ${sources}`),
 			[
 				cell(
 					[
@@ -46,7 +47,7 @@ export function triggersTable(triggers) {
 		"triggers",
 		[
 			["Trigger"],
-			["Running", "running"],
+			["Running", triggers.some((trigger) => trigger.concurrency > 4) ? "running" : "running few"],
 			["Longest", "number longest"],
 			["Done/s", "number wide"],
 			["Median", "number wide"],
