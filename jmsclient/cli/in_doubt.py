@@ -25,6 +25,7 @@ from jmsclient.destination import with_display_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, printable
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
+from jmsclient.system.shell import command_line
 from jmsclient.transport.redaction import redact
 from jmsclient.trigger.state.parked_sends import check_can_send_again, outgoing_of, send_again
 
@@ -253,7 +254,7 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
     candidates = list(unique.values())
     if not candidates:
         raise click.ClickException(
-            "; ".join([f"no message {id_!r} is In Doubt", *scope.hints(trigger), "see: jmsclient in-doubt list"])
+            "; ".join([f"no message {id_!r} is In Doubt", *scope.hints(trigger), f"see: {command_line('in-doubt list')}"])
         )
     triggers = {message.trigger for message in candidates}
     if len(triggers) > 1:

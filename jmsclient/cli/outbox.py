@@ -31,6 +31,7 @@ from jmsclient.outbox.application import open_database
 from jmsclient.outbox.records import is_addressed_to, plain_address, read
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
+from jmsclient.system.shell import command_line
 from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
@@ -110,13 +111,7 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
     """Show the number and age of unsent messages."""
     with _open_outbox(database, namespace) as store:
         backlogs = [backlog for trigger in store.triggers() for backlog in store.backlog_with_delayed(trigger, SYSTEM_CLOCK.wall())]
-        rows = [
-            asdict(backlog) | {"age": round(backlog.age, 1), "refused_age": _refused_age(store, backlog)} for backlog in backlogs
-        ]
-        if form != "json":  # People get one age, that of the oldest message that should have been sent.
-            rows = [
-                row | {"age": format_duration(age) if (age := max(row["age"], row["refused_age"] or 0)) else ""} for row in rows
-            ]
+        rows = [_describe_backlog(store, backlog, form) for backlog in backlogs]
         columns = ("trigger", "destination", "waiting", "refused", "held", "age", "delayed")
         _print_rows(rows, columns, form, f"the outbox of namespace {namespace} is empty")
         _print_other_namespaces(store)
@@ -253,7 +248,7 @@ def _select(store: OutboxStore, uuids: tuple[str, ...], destination: str | None,
         address = plain_address(physical_destination(destination).address)
         refusals = [refusal for refusal in refusals if is_addressed_to(refusal.destination, address)]
     for unknown in sorted(requested - {refusal.uuid for refusal in refusals}):
-        raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
+        raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: {command_line('outbox list')}")
     return [refusal for refusal in refusals if not requested or refusal.uuid in requested]
 
 
@@ -270,9 +265,14 @@ def _open_outbox(url: str | None, namespace: str) -> Iterator[OutboxStore]:
         yield history.outbox
 
 
-def _refused_age(store: OutboxStore, backlog: OutboxBacklog) -> float | None:
+def _describe_backlog(store: OutboxStore, backlog: OutboxBacklog, form: str) -> dict[str, Any]:
+    """Return a backlog's fields. A table has a single age, that of the oldest waiting or refused message."""
     stored_at = oldest_refusal_time(store, OutboxQueue(backlog.trigger, backlog.destination)) if backlog.refused else None
-    return stored_at and round(max(0.0, SYSTEM_CLOCK.wall() - stored_at), 1)
+    refused_age = None if stored_at is None else round(max(0.0, SYSTEM_CLOCK.wall() - stored_at), 1)
+    if form == "json":
+        return asdict(backlog) | {"age": round(backlog.age, 1), "refused_age": refused_age}
+    age = max(backlog.age, refused_age or 0.0)
+    return asdict(backlog) | {"age": format_duration(age) if age else ""}
 
 
 def _delayed_messages(store: OutboxStore) -> list[DelayedMessage]:

@@ -46,7 +46,7 @@ class Refusal:
     @property
     def stored_at(self) -> float | None:
         """The Unix time at which the application stored the message, if it is known."""
-        return self.message and valid_timestamp(self.message.timestamp)
+        return None if self.message is None else valid_timestamp(self.message.timestamp)
 
     def resolve(self, *, retry: bool) -> None:
         """Queue the message again or delete it, and release the messages that are held behind it."""

@@ -18,6 +18,7 @@ from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, Ou
 from jmsclient.outbox.monitor import OutboxMonitor
 from jmsclient.outbox.sender import BatchResult, BatchSender
 from jmsclient.outbox.spellings import SpellingOrder
+from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import Transport
 
 LEASE = 4.0
@@ -295,4 +296,4 @@ def _refusal_text(result: BatchResult) -> str:
     """Describe the refusals of a batch by the first of them, whose reason names the same destination."""
     (position, reason), count = next(iter(result.refused.items())), len(result.refused)
     subject = "1 outbox message was refused. It" if count == 1 else f"{count} outbox messages were refused. The first"
-    return with_display_names(f"{subject} is for {result.destinations[position]}: {reason}; see jmsclient outbox list")
+    return with_display_names(f"{subject} is for {result.destinations[position]}: {reason}; see {command_line('outbox list')}")

@@ -64,6 +64,11 @@ def test_refused_messages_are_inspected_and_repaired_with_a_token(open_shop):
     assert "invoice-2: dropped." in str(shop.get("now")["log"])
 
 
+def test_problem_without_a_known_start_is_marked(shop):
+    shop.connection.administration.pause_consumption("orders")
+    assert shop.wait_for_problem("orders: consumption is paused")["since_known"] is False
+
+
 def test_overview_reports_the_progress_of_an_action(shop, monkeypatch):
     store_refused(shop, 2)
     seen = []

@@ -60,7 +60,7 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
     page.get_by_text(re.compile("[23] workers died")).wait_for(timeout=300_000)
     wait_for_updates(page, 8)
     page.reload()
-    screenshot("now", "from departures")
+    screenshot("now", "Prefetched")
     demo.wait_for("the console stays", timeout=330)
     assert "the books balance" in demo.text()
     console.reasons(12)
