@@ -20,6 +20,8 @@ class UnitOfWork:
     """The messages of a session since its last commit or rollback."""
 
     unsettled: int = 0
+    accepted: int = 0
+    """The number of accepted messages. Only `PooledReceiver` counts them."""
     has_accepts: bool = False
     has_releases: bool = False
     has_sends: bool = False

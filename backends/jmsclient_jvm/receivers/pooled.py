@@ -27,6 +27,8 @@ from jmsclient_jvm.slot import ConsumerSlot
 
 MAX_PENDING_COMMITS = 4
 """The number of commits in progress at which the receiver waits for one of their sessions instead of opening another."""
+MAX_UNCOMMITTED = 50
+"""The number of accepted messages at which a shared session stops receiving, so that it can commit them."""
 IDLE_TIMEOUT = 15.0
 """Seconds between checks for unused sessions. A session that was not used between two checks is closed."""
 
@@ -70,6 +72,7 @@ class PooledReceiver(PollingReceiver):
             slot, work = arrival.tag, arrival.tag.work
             if outcome.verb in CONSUMING_VERBS:
                 work.has_accepts = True
+                work.accepted += 1
             else:
                 work.has_releases = True
             arrival.settled = True
@@ -101,9 +104,21 @@ class PooledReceiver(PollingReceiver):
         self.executor.release_thread()
 
     def _can_fetch(self) -> bool:
+        if self._must_finish_first():
+            return False
         if self._current is not None or self._free:
             return True
         return not self._is_at_limit and len(self._slots) < self._max_sessions and len(self._finishing) < MAX_PENDING_COMMITS
+
+    def _must_finish_first(self) -> bool:
+        """Return whether the only session must commit or roll back before it receives more.
+
+        Under a steady load, concurrent handlers would otherwise keep it from ever having all of its messages settled.
+        """
+        if not self._shares_session or self.spec.settled_together:
+            return False
+        work = self._slots[0].work
+        return bool(work.unsettled) and (work.has_releases or work.accepted >= MAX_UNCOMMITTED)
 
     def _fetch(self) -> None:
         slot = self._current or self._next_slot()
