@@ -25,6 +25,7 @@ COMMANDS = {
     "receive": "jmsclient.cli.receive:receive",
     "browse": "jmsclient.cli.browse:browse",
     "destinations": "jmsclient.cli.destinations:destinations",
+    "subscriptions": "jmsclient.cli.subscriptions:subscriptions",
     "probe": "jmsclient.cli.probe:probe",
     "triggers": "jmsclient.cli.triggers:triggers",
     "dead-letters": "jmsclient.cli.dead_letters:dead_letters",
@@ -49,6 +50,7 @@ READ_ONLY_COMMANDS = {
     "outbox list",
     "outbox show",
     "outbox stats",
+    "subscriptions list",
     "top",
     "trace",
 }

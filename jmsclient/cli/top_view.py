@@ -70,7 +70,9 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
 def _destination_row(destination: Json) -> list[str]:
     numbers = (_format_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
     kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
-    return [destination["name"], _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
+    subscriptions = ", ".join(destination.get("subscriptions", ()))
+    name = f"{destination['name']} ({subscriptions})" if subscriptions else destination["name"]
+    return [name, _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
 
 def _trigger_row(trigger: Json, now: float) -> list[str]:

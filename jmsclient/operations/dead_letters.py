@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.commands import Claim, Decide, Entry, Park, State
-from jmsclient.history.contract import new_token
+from jmsclient.history.contract import new_token, stored_id
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
-from jmsclient.message.envelope import encode
+from jmsclient.message.envelope import decode, encode
 from jmsclient.operations.browse import is_missing_queue, properties_of
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.transport.contract import NotAQueueError
@@ -28,6 +28,7 @@ from jmsclient.trigger.execution.dead_letters import (
     FAILED_AT,
     KEY,
     ORIGINAL_DESTINATION,
+    PUT_BACK,
     REASON,
     TRIGGER,
     dead_letter_id,
@@ -42,8 +43,6 @@ SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
 PARK_LEASE_SECONDS = 5.0
 """The lease in seconds for claiming a dead letter before it is parked. It is short because a single history call does both."""
-PUT_BACK = "put_back"
-"""The reason stored with a parked copy of a requeued dead letter."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -215,11 +214,15 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
         return "it does not name its trigger"
     id_, source = dead_letter_id(message) or (f"none:{token}", "made-up")
     (entry,) = history.lookup_many(trigger, [(id_, source)])
+    if entry is not None and entry.state is State.JOINED and run:
+        # The entry of a join set's member stays finished, so the copy gets its own. The set checks the token when the copy joins.
+        id_ = stored_id(f"{id_}#{run}")
+        (entry,) = history.lookup_many(trigger, [(id_, source)])
     if entry is None or _is_claimable(entry, run):
         replies = history.exchange(
             [
                 Claim(trigger=trigger, id=id_, source=source, token=token, lease=PARK_LEASE_SECONDS, failed_run=run),
-                Park(trigger=trigger, id=id_, source=source, token=token, envelope=encode(message.content), reason=PUT_BACK),
+                Park(trigger=trigger, id=id_, source=source, token=token, envelope=_envelope_to_park(message), reason=PUT_BACK),
             ]
         )
         is_parked = all(reply.done for reply in replies)
@@ -227,9 +230,16 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
         is_parked = entry.state is State.IN_DOUBT and entry.reason == PUT_BACK and entry.decision != "duplicate"
     if is_parked and history.exchange([Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by)])[0].done:
         return None
-    if entry is not None and entry.state is State.COMPLETED:
+    if entry is not None and entry.state in (State.COMPLETED, State.JOINED):
         return "it was already requeued and processed"
     return "its history entry belongs to another run; see jmsclient history show"
+
+
+def _envelope_to_park(message: Message) -> bytes:
+    """Encode a dead letter with its original destination in the header, from which a join finds the message's place in its set."""
+    copy = decode(encode(message.content)).plain()
+    copy.destination = displayed_origin(message)
+    return encode(copy)
 
 
 def _is_claimable(entry: Entry, run: str) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Literal
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
+from jmsclient.destination import Topic
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
@@ -41,7 +42,7 @@ from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
-from jmsclient.trigger.subscription import log_subscriptions
+from jmsclient.trigger.subscription import log_subscriptions, subscriptions_of
 
 TriggerState = Literal["enabled", "suspended", "disabled"]
 
@@ -75,6 +76,8 @@ class RunningTrigger:
             state: The initial state, which an operator may have set in the process that this one replaces.
         """
         self.declaration = declaration
+        self.subscriptions: Mapping[Topic, str] = {}
+        """The broker's name for the durable subscription of each topic."""
         self._publisher = publisher
         self._open_lane = open_lane
         self._clock = clock
@@ -181,6 +184,7 @@ class RunningTrigger:
             on_recovered=on_recovered,
             state=state,
         )
+        running.subscriptions = subscriptions_of(declaration, transport.capabilities)
         if declaration.order_key is not None:
             _log_order_scope(declaration.name, declaration.order_key)
         log_subscriptions(declaration, transport.capabilities)

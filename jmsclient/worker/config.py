@@ -190,9 +190,10 @@ class WorkerConfig:
         return config
 
     def subscriptions(self) -> tuple[DeclaredTrigger, ...]:
-        """Return each trigger's destinations and selector."""
+        """Return each trigger's destinations, selector and durable subscription."""
         tables = TriggerTables()
+        settings = {name: tables.apply(definition).settings for name, definition in self.definitions.items()}
         return tuple(
-            DeclaredTrigger(name, definition.destinations, tables.apply(definition).settings.get("selector"))
+            DeclaredTrigger(name, definition.destinations, settings[name].get("selector"), settings[name].get("subscription"))
             for name, definition in self.definitions.items()
         )

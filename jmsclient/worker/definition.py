@@ -119,6 +119,7 @@ class TriggerDefinition:
     join: JoinSpec | None
     settings: TriggerSettings
     """The settings without defaults, because an omitted `history`, `concurrency` or `ordered` differs from an explicit one."""
+    has_default_name: bool = False
 
     @property
     def destinations(self) -> tuple[Destination, ...]:

@@ -28,8 +28,9 @@ class WorkerEnvironment(TypedDict):
 
 
 class DeclaredTrigger(NamedTuple):
-    """The destinations and selector of a trigger."""
+    """The destinations, selector and durable subscription of a trigger."""
 
     name: str
     destinations: tuple[Destination, ...]
     selector: str | None
+    subscription: str | None = None

@@ -150,7 +150,8 @@ class TriggerRegistry:
             suggestions = ["retry"] if "retr" in unknown else get_close_matches(unknown, TriggerSettings.__annotations__, 1)
             hint = f"; did you mean {suggestions[0]}=?" if suggestions else ""
             raise TypeError(f"{method_name}() has no setting {unknown}={hint}")
-        name = settings["name"] = default_name if settings.get("name") is None else settings["name"]
+        has_default_name = settings.get("name") is None
+        name = settings["name"] = default_name if has_default_name else settings["name"]
         self._check_names([name])
         check_key_part("name", name)
         if not isinstance(settings.get("options"), TriggerOptions | None):
@@ -166,7 +167,7 @@ class TriggerRegistry:
             settings["error_destination"] = parse_destination(settings["error_destination"])
 
         def declare(function: Function) -> Function:
-            definition = TriggerDefinition(function, destination, join, cast("TriggerSettings", settings))
+            definition = TriggerDefinition(function, destination, join, cast("TriggerSettings", settings), has_default_name)
             try:
                 _check_signature(definition)
             except ConfigurationError:  # the handler may still be valid, because the settings file may set `batch` or `transacted`

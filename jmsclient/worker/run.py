@@ -47,6 +47,7 @@ from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.relays import Relays
 from jmsclient.worker.stop_report import StopReport
+from jmsclient.worker.subscription_records import record_subscriptions
 from jmsclient.worker.trigger_tables import TriggerTables
 
 
@@ -289,6 +290,8 @@ class WorkerRun:
         if declaration.outbox and declaration.history is not None and declaration.history.outbox is not None:
             declaration = replace(declaration, relay=self._start_relay(declaration.history.outbox, declaration.name))
         assert self.transport is not None
+        has_default_name = self._config.definitions[declaration.name].has_default_name
+        record_subscriptions(declaration, self.transport.capabilities, has_default_name=has_default_name)
         self.triggers[declaration.name] = RunningTrigger.start(
             declaration,
             self.transport,

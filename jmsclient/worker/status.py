@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Literal, Protocol, TypedDict
+from typing import Literal, NotRequired, Protocol, TypedDict
 
 from jmsclient.events import latest_warnings
 from jmsclient.history.owner import this_process
@@ -37,6 +37,8 @@ class TriggerStatus(TypedDict):
 
     name: str
     destinations: list[str]
+    subscriptions: NotRequired[dict[str, str]]
+    """The name of the durable subscription for each topic address. Older workers leave it out."""
     error_destination: str | None
     state: str
     reason: str | None
@@ -130,6 +132,7 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
     return TriggerStatus(
         name=declaration.name,
         destinations=[destination.address for destination in destinations],
+        subscriptions={topic.address: name for topic, name in trigger.subscriptions.items()},
         error_destination=None if error_destination is None else error_destination.address,
         state=trigger.state if trigger.error is None else "failed",
         reason=trigger.reason,

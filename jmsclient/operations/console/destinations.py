@@ -11,9 +11,9 @@ import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, fields
-from functools import partial
-from typing import TypeVar
+from dataclasses import dataclass, fields, is_dataclass, replace
+from functools import partial, reduce
+from typing import TypeVar, cast
 
 from jmsclient.destination import TemporaryQueue, TemporaryTopic
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError, JmsClientError, RequestTimeoutError
@@ -98,6 +98,8 @@ class DestinationMetrics:
         """The addresses that any trigger has consumed from since the console started."""
         self.errors: frozenset[str] = frozenset()
         """The addresses of the queues that hold dead letters."""
+        self._subscriptions: frozenset[tuple[str, str]] = frozenset()
+        """The topic address and name of each durable subscription that a trigger has consumed from."""
         self._all_addresses: list[str] = []
         self._listed_at = -math.inf
         self._filters: dict[str, float] = {}
@@ -117,6 +119,7 @@ class DestinationMetrics:
             [trigger for status in statuses for trigger in status["triggers"]],
         )
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
+        self._subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
         self.errors |= {address for trigger in triggers if can_hold_messages(address := trigger["error_destination"] or "")}
         return previous_addresses != (self.consumed, self.errors)
 
@@ -157,10 +160,7 @@ class DestinationMetrics:
             self._listed_at = now
         displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
-        new_rows = {
-            address: self._row(address, _query_or_none(partial(_statistics, connection, address)))
-            for address in self._addresses_due(displayed, now)
-        }
+        new_rows = {address: self._query_row(connection, address) for address in self._addresses_due(displayed, now)}
         self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in displayed}
         self._rows = {address: new_rows.get(address) or self._rows[address] for address in displayed}
         return self._rows
@@ -172,6 +172,16 @@ class DestinationMetrics:
         expiry_cutoff = max(now - CACHE_TTL, self._changed_at)
         others = sorted((self._sampled_at.get(other, -math.inf), other) for other in displayed - self.consumed - self.errors)
         return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > expiry_cutoff}
+
+    def _query_row(self, connection: Connection, address: str) -> Json:
+        """Return a destination's row. A topic counts only the triggers' own subscriptions, not those of other services."""
+        names = sorted(name for topic, name in self._subscriptions if topic == address)
+        if not names:
+            return self._row(address, _query_or_none(partial(_statistics, connection, address))) | {"subscriptions": {}}
+        found = {name: _query_or_none(partial(_subscription_statistics, connection, name)) for name in names}
+        backlogs = {name: statistics and statistics.messages_current for name, statistics in found.items()}
+        known = [statistics for statistics in found.values() if statistics is not None]
+        return self._row(address, reduce(_add, known) if known else None) | {"subscriptions": backlogs}
 
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {
@@ -192,6 +202,20 @@ def _statistics(connection: Connection, address: str) -> DestinationStatistics:
         return connection.administration.statistics(address)
     except InvalidDestinationError:  # the destination has never been used, so it is empty
         return _UNUSED
+
+
+def _subscription_statistics(connection: Connection, name: str) -> DestinationStatistics | None:
+    statistics = [subscription.statistics for subscription in connection.administration.subscriptions(name)]
+    return reduce(_add, statistics) if statistics else None
+
+
+def _add(first: T, second: T) -> T:
+    """Add two counters, two flags, or two dataclasses of those. The result is None if either value is unknown."""
+    if first is None or second is None:
+        return cast("T", None)
+    if is_dataclass(first) and not isinstance(first, type):
+        return replace(first, **{item.name: _add(getattr(first, item.name), getattr(second, item.name)) for item in fields(first)})
+    return cast("T", (first or second) if isinstance(first, bool) else cast("int", first) + cast("int", second))
 
 
 def _query_or_none(query: Callable[[], T]) -> T | None:

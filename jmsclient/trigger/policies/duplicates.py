@@ -24,7 +24,7 @@ from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
-from jmsclient.trigger.execution.dead_letters import failed_run
+from jmsclient.trigger.execution.dead_letters import PUT_BACK, failed_run
 from jmsclient.trigger.policies.disposal import COPY_RETRY_DELAY, ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.policies.joins import JoinPolicy
@@ -110,7 +110,7 @@ class DuplicatePolicy:
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(item))
             # The message may be a requeued member of a dead-lettered join set, and then has to restart the set (TR-70).
-            elif self.join_spec is not None and reply.entry is not None:
+            if self.join_spec is not None and reply.entry is not None and (item.parked is None or item.parked.reason == PUT_BACK):
                 item.failed_run = failed_run(item.arrival.content.properties())
             return (yield from self._handle_new(item))
         if reply is not None and reply.entry is not None and item.failed_run is None and item.parked is None:

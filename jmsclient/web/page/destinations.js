@@ -10,6 +10,10 @@ const pendingSummary = (destination) =>
 	Object.entries(destination.pending_by_kind)
 		.map(([kind, count]) => `${number(count)} ${PENDING_KINDS[kind][0]}`)
 		.join(", ");
+const subscriptionSummary = (destination) =>
+	Object.entries(destination.subscriptions ?? {})
+		.map(([name, waiting]) => `subscription ${name}${waiting === null ? "" : `: ${number(waiting)} waiting`}`)
+		.join(", ");
 const pauseSummary = (destination) =>
 	[
 		destination.consumption_paused && "consumption paused",
@@ -38,6 +42,7 @@ export function destinationsTable({ total, items, error }) {
 			`destination:${destination.key}`,
 			destination.name,
 			pauseSummary(destination) ||
+				(subscriptionSummary(destination) && h("span", { class: "from" }, subscriptionSummary(destination))) ||
 				(destination.messages_pending != null && h("span", { class: "narrow" }, `${number(destination.messages_pending)} in flight`)),
 			columns.map(([, kind, , content]) => cell(content(destination), kind)),
 			() => destinationDetails(destination),

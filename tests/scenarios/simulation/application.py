@@ -24,6 +24,8 @@ class Application:
         self.config = config = draw_settings(world)
         self.orders: dict[str, Order] = {}
         self.sources = {"queue": [ORDERS], "topic": [Topic("news")]}.get(config.source, [ORDERS, PAYMENTS])
+        if config.subscription:
+            self.sources = [Topic("news"), *self.sources[1:]]
         self.outputs = OUTPUTS[: config.outputs]
         self.dead_letters = Queue(config.error_destination) if config.error_destination else DEAD_LETTERS
         self._handler = Handler(world, config, self.orders)

@@ -71,6 +71,11 @@ class SimulatedBroker(contract.Backend):
         self.connections[transport.link.worker] = transport
         return transport
 
+    def subscribe(self, topic: Destination, name: str, selector: str | None) -> None:
+        """Create a durable subscription, as an earlier start of the application would have."""
+        spec = ReceiverSpec(destination=topic, kind="shared_durable", name=name, selector=selector)
+        self._session.open_receiver(spec, SimpleNamespace(), None).close(None)
+
     def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
         self._session.open_sender(destination, None).send(contents, room_deadline=None, confirm_timeout=None)
 

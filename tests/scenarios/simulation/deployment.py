@@ -11,7 +11,8 @@ from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import Event
 from jmsclient.jms.sending.outgoing import MessageIds, build_content
-from jmsclient.message import PlainContent
+from jmsclient.message import Content, PlainContent
+from jmsclient.operations.dead_letters import park_for_trigger
 from jmsclient.transport.registry import register
 from jmsclient.trigger.execution.dead_letters import REASON
 from jmsclient.trigger.state.parked_sends import outgoing_of, send_again
@@ -37,6 +38,8 @@ class Deployment:
         self.history = HistoryServer(world)
         self.broker = SimulatedBroker(world, capabilities, 8 if application.config.in_doubt == "redeliver" else -1)
         register(SCHEME, self.broker)
+        if application.config.subscription:
+            self.broker.subscribe(application.sources[0], application.config.subscription, application.config.selector)
         self.dead_letter_queues = list(dict.fromkeys((application.dead_letters, DEAD_LETTERS)))
         for queue in (ORDERS, PAYMENTS, *OUTPUTS, *self.dead_letter_queues):
             self.broker.waiting(queue)  # the first use creates the queue
@@ -93,11 +96,22 @@ class Deployment:
         for queue in self.dead_letter_queues:
             for letter in self.broker.waiting(queue):
                 order, properties = self.application.orders[letter.body()], letter.properties()
+                is_from_topic = properties["source"] == "news"
+                if is_from_topic and not self._park_for_trigger(letter):
+                    continue
                 order.sent += 1
                 order.permits += properties.get(REASON, "").startswith("in_doubt")
                 self.world.log("puts back", order.name)
+                if is_from_topic:
+                    self.broker.administration.delete(queue, message_ids=[letter.message_id])
+                    continue
                 with suppress(IllegalStateError):  # a queue that refuses sends also refuses moves
                     self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
+
+    def _park_for_trigger(self, letter: Content) -> bool:
+        """Retry a subscription's dead letter through the history. Return whether that succeeded."""
+        has_history = self.application.config.history
+        return has_history and park_for_trigger(self.history.store, Message.received(letter, 1), "operator") is None
 
     def unfinished(self) -> list[str]:
         """Describe the work that the workers have not finished."""

@@ -29,6 +29,7 @@ COMMON = {
 
 FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "source": (0.25, "queue", ("topic", "or", "and", "xor")),
+    "subscription": (0.15, None, ("billing",)),
     "expires": (0.3, 86400.0, (5.0,)),
     "selector": (0.1, None, ("customer IS NOT NULL",)),
     "history": (0.04, True, (False,)),
@@ -74,7 +75,6 @@ messages. `delivery_delay` applies to the messages that go through an outbox.
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",
-    "subscription": "The simulated broker has no durable subscriptions.",
     "options": "Its fields are drawn one by one.",
     "max_retries": "It is drawn as a form of `retry`.",
     "retry_interval": "It is drawn with `max_retries`.",
@@ -102,6 +102,8 @@ def draw_settings(world: World) -> SimpleNamespace:
 
 
 def _fit_source(config: SimpleNamespace) -> None:
+    if config.subscription and config.source == "topic":
+        config.source = "queue"  # with a subscription the first source is a topic, which must behave like a queue
     config.is_set_join = config.source in ("and", "xor")
     if config.is_set_join:
         config.transacted, config.batch, config.history, config.non_persistent = False, 1, True, "check"

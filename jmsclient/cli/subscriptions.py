@@ -1,0 +1,93 @@
+"""`jmsclient subscriptions list|unsubscribe`: shows the backlogs of durable subscriptions, and deletes a subscription."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
+from jmsclient.transport.subscriptions import client_id_of, name_on_broker
+
+if TYPE_CHECKING:
+    from jmsclient.jms.connection import Connection
+    from jmsclient.transport.administration import SubscriptionInfo
+
+
+@click.group()
+def subscriptions() -> None:
+    """Show or delete the durable subscriptions of topics."""
+
+
+@subscriptions.command("list")
+@click.argument("name", required=False)
+@click.option("--client-id", metavar="ID", help="On RabbitMQ, the worker's client id, if it has one.")
+@url_option
+@table_option
+def list_subscriptions(name: str | None, client_id: str | None, url: str | None, form: str) -> None:
+    """Show the backlog of subscription NAME, or of all subscriptions. RabbitMQ needs NAME."""
+    with open_connection(url, "subscriptions list", client_id=client_id) as connection:
+        found = sorted(connection.administration.subscriptions(name), key=lambda info: (info.name, info.client_id or ""))
+    if name is not None and not found:
+        raise InvalidDestinationError(f"there is no durable subscription {name!r}")
+    if form == "json":
+        print_json_lines(
+            {"subscription": info.name, "client_id": info.client_id, "topic": info.topic, **asdict(info.statistics)}
+            for info in found
+        )
+    elif found:
+        print_table(("subscription", "topic", "waiting", "in flight", "consumers", "client id"), map(_cells, found))
+    else:
+        echo("there is no durable subscription", err=True)
+
+
+@subscriptions.command("unsubscribe")
+@click.argument("name")
+@click.option("--topic", metavar="TOPIC", help="The trigger's topic. Java providers and ActiveMQ Classic need it.")
+@click.option("--selector", metavar="TEXT", help="With --topic, the trigger's selector.")
+@click.option("--client-id", metavar="ID", help="The worker's client id, if it has one.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@url_option
+def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id: str | None, yes: bool, url: str | None) -> None:
+    """Delete subscription NAME and its waiting messages. Stop its workers first.
+
+    On Java providers and ActiveMQ Classic, a trigger's subscription has a suffix that stands for its topic and selector. Give
+    those, or the full name that the worker logs at startup.
+    """
+    checked_name(name)
+    with open_connection(url, "subscriptions unsubscribe") as connection:
+        capabilities = connection.capabilities
+        if topic is not None:
+            name = name_on_broker(name, checked_topic(topic), selector, capabilities)
+        question = f"Delete subscription {name!r} and {_describe_backlog(connection, name)} permanently?"
+    if not yes:
+        click.confirm(question, abort=True, err=True)
+    if client_id is None and not capabilities.shared_subscriptions:
+        client_id = client_id_of(name)
+    with open_connection(url, "subscriptions unsubscribe", client_id=client_id) as connection:
+        try:
+            connection.create_session().unsubscribe(name)
+        except InvalidDestinationError as error:
+            if capabilities.verifies_subscriptions:
+                raise
+            raise InvalidDestinationError(f"{error}; for a trigger's subscription, give its --topic and --selector") from error
+    echo(f"subscription {name!r} was deleted")
+
+
+def _describe_backlog(connection: Connection, name: str) -> str:
+    with suppress(UnsupportedFeatureError, ConfigurationError):  # the broker does not report the backlog, or not to this user
+        counts = [info.statistics.messages_current for info in connection.administration.subscriptions(name)]
+        if len(counts) == 1 and counts[0] is not None:
+            return f"its {counts[0]} waiting message{'' if counts[0] == 1 else 's'}"
+    return "its waiting messages"
+
+
+def _cells(info: SubscriptionInfo) -> list[str]:
+    statistics = info.statistics
+    values = (info.topic, statistics.messages_current, statistics.messages_pending, statistics.consumers_current)
+    return [info.name, *(UNKNOWN if value is None else str(value) for value in values), info.client_id or "-"]

@@ -1,0 +1,70 @@
+"""Records a trigger's durable subscriptions in its history, and compares them with the previous start.
+
+This finds two mistakes that the broker cannot see. Two services may share a history and a trigger name, so that each message runs
+in only one of them. And on a broker whose subscriptions cannot be verified, a changed trigger leaves its old subscription behind.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.events import emit
+from jmsclient.history.notices import NoticeBoard
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.subscriptions import unsubscribe_command
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.subscription import subscriptions_of
+
+TRIGGERS, BROKER_NAMES = "subscribed_triggers.1", "subscription_names.1"
+"""The subjects of the notices. One maps subscriptions to their triggers, and the other to their names on the broker."""
+TTL = 3 * 365 * 86400.0
+
+
+def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *, has_default_name: bool) -> None:
+    """Record the trigger's subscriptions. Do nothing if its history is unavailable or has no notices.
+
+    Raises:
+        ConfigurationError: The trigger has its default name, and the history knows that name with another subscription.
+    """
+    board = None if declaration.history is None else declaration.history.notices
+    if board is None or not declaration.subscriptions:
+        return
+    with suppress(HistoryUnavailableError):
+        _record_trigger(board, declaration.name, str(declaration.subscription), has_default_name=has_default_name)
+        if not capabilities.verifies_subscriptions:
+            _record_broker_names(board, declaration, capabilities)
+
+
+def _record_trigger(board: NoticeBoard, trigger: str, subscription: str, *, has_default_name: bool) -> None:
+    # Post before reading, so that of two services that start together at least one sees the other.
+    board.post(TRIGGERS, subscription, trigger, TTL)
+    for other in [notice.name for notice in board.read(TRIGGERS) if notice.text == trigger and notice.name != subscription]:
+        conflict = (
+            f"trigger {trigger!r} has subscription={subscription!r}, but its history knows it with subscription={other!r}. "
+            "If that is another service, give each its own Worker(name=…), or each message runs in only one of them. "
+            f"If {subscription!r} replaces {other!r}"
+        )
+        board.post(TRIGGERS, subscription if has_default_name else other, "", 0.0)
+        if has_default_name:
+            raise ConfigurationError(f"{conflict}, confirm that with name={trigger!r}")
+        _warn(trigger, f"{conflict}, the old one collects messages until you unsubscribe it")
+
+
+def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilities: Capabilities) -> None:
+    previous_names = {notice.name: notice.text for notice in board.read(BROKER_NAMES)}
+    for topic, current in subscriptions_of(declaration, capabilities).items():
+        name = declaration.subscriptions[topic]
+        board.post(BROKER_NAMES, name, current, TTL)
+        if (previous := previous_names.get(name, current)) != current:
+            _warn(
+                declaration.name,
+                f"the topic or selector of subscription {name!r} has changed, so trigger {declaration.name!r} now consumes "
+                f"{current!r}. The old subscription keeps its messages and collects more. Let the old version finish them, "
+                f"then run: {unsubscribe_command(previous)}",
+            )
+
+
+def _warn(trigger: str, text: str) -> None:
+    emit("trigger", "subscription_changed", text, level=logging.WARNING, trigger=trigger)

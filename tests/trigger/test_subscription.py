@@ -1,0 +1,215 @@
+"""Triggers on durable subscriptions, on the embedded broker."""
+
+import logging
+
+import pytest
+
+from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, connect
+from jmsclient.destination import Queue
+from jmsclient.history import open_history
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
+from jmsclient.supervisor.plan import distribute_triggers
+from jmsclient.testing.scripted import ScriptedBackend
+from tests.support.waiting import wait_until
+
+ORDERS, PAYMENTS = "topic:///orders", "topic:///payments"
+
+
+def service(handled, topic=ORDERS, *, worker=None, **settings):
+    worker = worker or Worker()
+
+    @worker.trigger(topic, **settings)
+    def handle(order: str) -> None:
+        handled.append(order)
+
+    return worker
+
+
+def backlogs(url):
+    with connect(url) as connection:
+        return {info.name: info.statistics.messages_current for info in connection.administration.subscriptions()}
+
+
+def warnings_of(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+
+
+def test_each_service_gets_every_message_and_its_workers_share_them(jms):
+    billed, shipped = [], []
+    workers = [service(billed, subscription="billing"), service(billed, subscription="billing")]
+    for worker in (*workers, shipping := service(shipped, subscription="shipping")):
+        jms.run(worker)
+    jms.send(ORDERS, "1")
+    jms.settled()
+    jms.stop(shipping)
+    jms.send(ORDERS, "2")
+    jms.settled()
+    assert (sorted(billed), shipped) == (["1", "2"], ["1"])
+    assert backlogs(jms.url) == {"billing": 0, "shipping": 1}
+    jms.run(shipping)
+    jms.settled()
+    assert shipped == ["1", "2"]
+
+
+def test_disabled_trigger_misses_nothing(jms):
+    jms.run(worker := service(handled := [], subscription="billing"))
+    worker.triggers[ORDERS].disable()
+    jms.send(ORDERS, "1")
+    worker.triggers[ORDERS].enable()
+    jms.settled()
+    assert handled == ["1"]
+
+
+@pytest.mark.parametrize("settings", [{}, {"transacted": True, "concurrency": 3}, {"outbox": True}], ids=str)
+def test_retries_and_sends_work_as_on_a_queue(jms, settings):
+    worker, failures = Worker(history="sqlite:history.db"), ["2"]
+
+    @worker.trigger(ORDERS, subscription="billing", retry=1, **settings)
+    def bill(order: str, delivery: Delivery) -> None:
+        if order in failures:
+            raise TransientError(failures.pop())
+        delivery.send("invoices", order)
+
+    jms.run(worker)
+    for order in "123":
+        jms.send(ORDERS, order)
+    invoices = [message.text for message in jms.sent("invoices")]
+    assert (sorted(invoices) if "concurrency" in settings else invoices) == ["1", "2", "3"]
+
+
+def join_worker(handled, id_from=None, **settings):
+    worker = Worker(**settings)
+
+    @worker.join([ORDERS, "stock", PAYMENTS], "and", activation="order", subscription="shipping", id_from=id_from)
+    def ship(messages: list[Message]) -> None:
+        handled.append([message.text for message in messages])
+        if settings.get("name") == "failing" and len(handled) == 1:
+            raise ValueError("no van")
+
+    return worker
+
+
+def test_join_has_a_subscription_for_each_topic(jms):
+    jms.run(worker := join_worker(handled := [], history="sqlite:history.db"))
+    jms.stop()
+    for destination in (PAYMENTS, ORDERS, "stock"):
+        jms.send(destination, destination, properties={"order": 7})
+    assert backlogs(jms.url) == {"shipping": 1, "shipping.2": 1}
+    jms.run(worker)
+    jms.settled()
+    assert handled == [[ORDERS, "stock", PAYMENTS]]
+
+
+def retry_dead_letters(connection, history, count):
+    wait_until(lambda: len(list(connection.create_session().create_browser("DLQ"))) == count)
+    with DeadLetterQueue(connection, Queue("DLQ")) as letters:
+        retry = DeadLetterRetry(letters=letters, to_trigger=lambda message: park_for_trigger(history, message, "operator"))
+        return [result.problem for result in retry.run(letters.find(lambda _: True, None))]
+
+
+@pytest.mark.parametrize("id_from", [None, "properties.order"])
+def test_retried_dead_letters_of_a_join_run_as_a_set_and_reach_no_other_subscription(jms, tmp_path, id_from):
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history, connect(jms.url) as connection:
+        jms.run(worker := join_worker(handled := [], id_from, history=history, name="failing"), history=history)
+        jms.run(service(billed := [], subscription="billing"))
+        for destination in (PAYMENTS, ORDERS, "stock"):
+            jms.send(destination, destination, properties={"order": 7})
+        jms.settled()
+        jms.stop(worker)
+        assert retry_dead_letters(connection, history, 3) == [None] * 3
+        jms.run(worker, history=history)
+        jms.settled()
+        assert (handled, billed, jms.in_doubt, jms.dead_letters) == ([[ORDERS, "stock", PAYMENTS]] * 2, [ORDERS], [], [])
+        jms.stop()
+
+
+@pytest.mark.parametrize("is_rolling", [False, True])
+@pytest.mark.parametrize("change", [{"topic": PAYMENTS}, {"selector": "region = 'EU'"}], ids=str)
+def test_changed_definition_is_refused_and_deletes_nothing(jms, change, is_rolling):
+    jms.run(old := service(handled := [], subscription="billing"))
+    old.triggers[ORDERS].suspend() if is_rolling else jms.stop()
+    jms.send(ORDERS, "1")
+    with pytest.raises(ConfigurationError, match=r"exists for topic:///orders, not for .*subscriptions unsubscribe billing"):
+        jms.run(service([], subscription="billing", **change))
+    jms.stop()
+    jms.run(old)
+    jms.settled()
+    assert handled == ["1"]
+
+
+@pytest.mark.parametrize(
+    ("destination", "name", "error"),
+    [("orders", "billing", "needs a topic"), (ORDERS, "", "expected a name"), (ORDERS, "a|b", "expected"), (ORDERS, 7, "expected")],
+)
+def test_invalid_subscription_is_refused(jms, destination, name, error):
+    with pytest.raises(ConfigurationError, match=error):
+        jms.run(service([], destination, subscription=name))
+
+
+def test_two_triggers_cannot_have_the_same_subscription(jms):
+    worker = service([], PAYMENTS, worker=service([], subscription="billing"), subscription="billing")
+    with pytest.raises(ConfigurationError, match="both have subscription='billing'"):
+        jms.run(worker)
+
+
+def test_broker_without_durable_subscriptions_is_refused():
+    with ScriptedBackend() as backend, pytest.raises(UnsupportedFeatureError, match="this broker has no durable subscriptions"):
+        service([], worker=Worker(backend.url), subscription="billing").start()
+
+
+def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tmp_path, monkeypatch):
+    (tmp_path / "jmsclient.toml").write_text('[triggers.orders]\nsubscription = "billing"\n')
+    monkeypatch.chdir(tmp_path)
+    worker = service([], worker=Worker(url := "embedded:?store=store.db"), ordered=False)
+    assert distribute_triggers(worker, 2) == [[ORDERS], [ORDERS]]
+    with worker:
+        assert backlogs(url) == {"billing": 0}
+
+
+@pytest.mark.parametrize(
+    ("history", "subscription", "count"),
+    [("sqlite:history.db", None, 1), ("sqlite:history.db", "billing", 0), ("memory:", None, 0)],
+)
+def test_trigger_with_durable_history_and_no_subscription_warns_once(jms, caplog, history, subscription, count):
+    jms.run(worker := service([], worker=Worker(history=history), subscription=subscription))
+    worker.triggers[ORDERS].disable()
+    worker.triggers[ORDERS].enable()
+    assert sum("misses the messages that are published to topic:///orders" in text for text in warnings_of(caplog)) == count
+
+
+def test_two_services_cannot_share_a_default_trigger_name_in_one_history(tmp_path, caplog):
+    def start_and_stop(subscription, worker_name=None, **settings):
+        worker = Worker(f"embedded:?store={tmp_path / 'store.db'}", history=f"sqlite:{tmp_path / 'history.db'}", name=worker_name)
+        with service([], worker=worker, subscription=subscription, **settings):
+            return [text for text in warnings_of(caplog) if "subscription" in text]
+
+    start_and_stop("billing")
+    with pytest.raises(ConfigurationError, match=r"knows it with subscription='billing'.*confirm that with name='topic:///orders'"):
+        start_and_stop("shipping")
+    assert start_and_stop("billing") == start_and_stop("shipping", "shipping") == []
+    (warning,) = start_and_stop("billing-2", name=ORDERS)
+    assert "the old one collects messages" in warning
+    assert start_and_stop("billing-2") == [warning]
+
+
+def test_crash_everywhere_covers_a_subscription(jms):
+    worker = service(handled := [], worker=Worker(history="sqlite:history.db"), subscription="billing")
+
+    def check(scenario):
+        assert len(handled) <= 1
+        assert handled or scenario.in_doubt
+        assert backlogs(scenario.url) == {"billing": 0}
+
+    assert jms.crash_everywhere(worker, [(ORDERS, "1")], check=check, prepare=handled.clear) >= 3
+
+
+@pytest.mark.slow
+def test_crash_everywhere_finds_a_repeated_effect_in_a_subscription(jms):
+    worker = service(handled := [], worker=Worker(history="sqlite:history.db"), subscription="billing", in_doubt="run")
+
+    def check(_):
+        assert handled == ["1"]
+
+    with pytest.raises(AssertionError, match="fails the check"):
+        jms.crash_everywhere(worker, [(ORDERS, "1")], check=check, prepare=handled.clear)
