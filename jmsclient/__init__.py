@@ -68,6 +68,7 @@ from jmsclient.transport.administration import (
     MessageHolder,
     MessageInfo,
     PendingByKind,
+    SubscriptionInfo,
 )
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify
@@ -121,6 +122,7 @@ __all__ = [
     "MessageConsumer",
     "MessageFormatError",
     "MessageHolder",
+    "SubscriptionInfo",
     "MessageInfo",
     "MessageKind",
     "MessageNotWriteableError",

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -230,3 +231,16 @@ def test_consumed_queues_are_always_sampled_and_others_in_rotation(
             metrics.expire()
         seen = [sum(row["messages_current"] for row in metrics.sample().values()) for _ in rounds]
     assert seen == [1 + turn * OTHERS_PER_SAMPLE for turn in rounds]
+
+
+@pytest.mark.rule("OP-9")
+def test_topic_row_shows_the_backlog_of_the_workers_own_subscription(open_shop: Callable[..., Shop]) -> None:
+    shop = open_shop(queue="topic:///orders", subscription="billing")
+    shop.session.create_shared_durable_consumer(shop.queue, "shipping").close()
+    shop.worker.triggers["book"].disable()
+    shop.send("1", "2")
+
+    def backlog(now: Any) -> list[object]:
+        return [(row["messages_current"], row["subscriptions"]) for row in now["destinations"]["items"] if row["key"] == shop.queue]
+
+    shop.poll("now", lambda now: backlog(now) == [(2, {"billing": 2})])

@@ -1,0 +1,145 @@
+"""`jmsclient subscriptions`, and the subscriptions of triggers on each broker."""
+
+import logging
+import secrets
+from contextlib import contextmanager
+
+import pytest
+
+from jmsclient import ConfigurationError, Worker, connect
+from tests.support.cli import json_lines
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(400)
+
+
+def on(*brokers):
+    marked = [name if name == "embedded" else pytest.param(name, marks=pytest.mark.real) for name in brokers]
+    return pytest.mark.parametrize("shop", marked, indirect=True)
+
+
+class Shop:
+    def __init__(self, url, connection, folder, command):
+        self.url, self.connection, self._command = url, connection, command
+        self.history = f"sqlite:{folder / 'history.db'}"
+        suffix = secrets.token_hex(4)
+        self.topic, self.other_topic, self.errors = f"topic:///orders{suffix}", f"topic:///refunds{suffix}", f"live.errors{suffix}"
+        self.billing, self.shipping = f"bill_ing.{suffix}", f"shipping-{suffix}"
+        self.handled = []
+        self.failing = set()
+        if "Broker-J" in connection.metadata.provider_name:
+            for topic in (self.topic, self.other_topic):
+                connection.administration.create_topic(topic.removeprefix("topic:///"))
+
+    def worker(self, subscription, topic=None, **settings):
+        worker = Worker(self.url, name=subscription, history=self.history)
+
+        @worker.trigger(topic or self.topic, subscription=subscription, error_destination=self.errors, **settings)
+        def handle(order: str) -> None:
+            if subscription in self.failing:
+                raise ValueError("not now")
+            self.handled.append((subscription, order))
+
+        return worker
+
+    def subscribe(self, subscription, **settings):
+        with self.worker(subscription, **settings):
+            pass
+
+    def publish(self, *orders):
+        for order in orders:
+            self.connection.send(self.topic, order, properties={"region": "EU"})
+
+    @contextmanager
+    def expecting(self, *runs):
+        yield
+        wait_until(lambda: len(self.handled) >= len(runs))
+        assert sorted(self.handled) == sorted(runs)
+
+    def run(self, *arguments, code=0):
+        result = self._command(*arguments, JMSCLIENT_URL=self.url)
+        assert result.returncode == code, result.stderr
+        return result.stderr if code else result.stdout
+
+
+@pytest.fixture
+def shop(request, tmp_path, jmsclient):
+    url = (
+        f"embedded:?store={tmp_path / 'store.db'}"
+        if request.param == "embedded"
+        else request.getfixturevalue(f"{request.param}_url")
+    )
+    with connect(url) as connection:
+        yield Shop(url, connection, tmp_path, jmsclient)
+
+
+@on("embedded", "artemis", "broker_j", "rabbitmq4")
+def test_only_unsubscribing_deletes_a_backlog(shop):
+    settings = {"selector": "region = 'EU'"} if shop.connection.capabilities.selectors else {}
+    shop.subscribe(shop.billing, **settings)
+    shop.subscribe(shop.shipping)
+    shop.publish("1", "2")
+    for change in [{"topic": shop.other_topic, **settings}, *([{"selector": "region = 'US'"}, {}] if settings else [])]:
+        with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
+            shop.subscribe(shop.billing, **change)
+    wait_until(lambda: shop.connection.administration.subscriptions(shop.billing)[0].statistics.messages_current == 2)
+    (row,) = json_lines(shop.run("subscriptions", "list", shop.billing, "--format", "json"))
+    assert (row["subscription"], row["messages_current"], row["topic"] or shop.topic) == (shop.billing, 2, shop.topic)
+
+    with shop.worker(shop.billing, **settings), shop.expecting((shop.billing, "1"), (shop.billing, "2")):
+        assert "consumer" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=1)
+    assert "was deleted" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes")
+    assert shop.connection.administration.subscriptions(shop.billing) == []
+    shop.subscribe(shop.billing, topic=shop.other_topic)
+
+
+@on("embedded")
+def test_unsubscribe_asks_first_and_list_shows_a_table(shop):
+    shop.subscribe(shop.billing)
+    shop.publish("1", "2")
+    assert "and its 2 waiting messages permanently?" in shop.run("subscriptions", "unsubscribe", shop.billing, code=130)
+    assert shop.run("subscriptions", "list").splitlines()[1].split() == [shop.billing, shop.topic, "2", "0", "0", "-"]
+    assert "no durable subscription 'typo'" in shop.run("subscriptions", "list", "typo", code=2)
+
+
+@on("embedded", "artemis", "broker_j", "rabbitmq4", "classic")
+def test_retried_dead_letter_runs_in_its_own_subscription_only(shop):
+    shop.failing.add(shop.billing)
+    with (
+        shop.worker(shop.shipping),
+        shop.expecting((shop.shipping, "1"), (shop.shipping, "2"), (shop.billing, "1"), (shop.billing, "2")),
+    ):
+        with shop.worker(shop.billing) as billing:
+            shop.publish("1")
+            wait_until(lambda: billing.triggers[shop.topic].counters["dead_lettered"])
+        shop.failing.clear()
+        shop.run("dead-letters", "retry", "--all", "--queue", shop.errors, "--history", shop.history, "--namespace", shop.billing)
+        with shop.worker(shop.billing):
+            shop.publish("2")
+            wait_until(lambda: len(shop.handled) >= 4)
+
+
+@on("classic")
+@pytest.mark.parametrize("transacted", [False, True])
+def test_standby_takes_over_an_unshared_subscription(shop, transacted):
+    with shop.worker(shop.billing, transacted=transacted) as first, shop.worker(shop.billing, transacted=transacted) as second:
+        with shop.expecting((shop.billing, "1")):
+            shop.publish("1")
+        first.triggers[shop.topic].disable()
+        with shop.expecting((shop.billing, "1"), (shop.billing, "2")):
+            shop.publish("2")
+        first.triggers[shop.topic].enable()
+        assert [worker.triggers[shop.topic].counters["new"] for worker in (first, second)] == [1, 1]
+
+
+@on("classic")
+def test_changed_selector_leaves_an_unverifiable_subscription_alone(shop, caplog):
+    shop.subscribe(shop.billing)
+    shop.publish("1")
+    shop.subscribe(shop.billing, selector="region = 'US'")
+    (warning,) = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    with shop.worker(shop.billing), shop.expecting((shop.billing, "1")):
+        pass
+    shop.run(*warning.partition("then run: jmsclient ")[2].split(), "--yes")
+    assert "give its --topic" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=2)
+    shop.run("subscriptions", "unsubscribe", shop.billing, "--topic", shop.topic, "--selector", "region = 'US'", "--yes")
