@@ -5,15 +5,16 @@ import random
 import sys
 import time
 
-from jmsclient import JmsClientError, Worker, connect
+from jmsclient import JmsClientError, Worker, WorkerOptions, connect
 
 URL, TOPIC = os.environ["JMSCLIENT_URL"], "topic:///orders"
 MAX_RUN_TIME = 1800.0
+REQUEST_TIMEOUT = 180.0  # four Java clients start at once
 
 
 def service(name):
     """Append each order to the file `name`. All services share one history file."""
-    worker = Worker(URL, name=name, history="sqlite:history.db")
+    worker = Worker(URL, name=name, history="sqlite:history.db", options=WorkerOptions(request_timeout=REQUEST_TIMEOUT))
     file = os.open(name, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     @worker.trigger(TOPIC, subscription=name, concurrency=2, lease=2.0)
@@ -28,7 +29,7 @@ def service(name):
 
 def publisher():
     """Publish the orders on each line of the standard input. An unconfirmed order is published again with the same uuid."""
-    with connect(URL) as connection:
+    with connect(URL, request_timeout=REQUEST_TIMEOUT) as connection:
         if "broker-j" in connection.metadata.provider_name.lower():
             connection.administration.create_topic("orders")
         producer = connection.create_session().create_producer(TOPIC)
