@@ -1,7 +1,7 @@
 """Kills a worker with SIGKILL between the steps of a delivery (claim, handler, complete, acknowledge), with SQLite and Redis
 histories.
 
-The tests verify the table in docs/explanation/exactly-once.md (TR-34, TR-37, TR-45, TR-57, TR-63).
+The tests verify the table in docs/explanation/guarantees.md (TR-34, TR-37, TR-45, TR-57, TR-63).
 """
 
 from __future__ import annotations

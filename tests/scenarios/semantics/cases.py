@@ -26,7 +26,7 @@ class ReceiveStyle(Enum):
 
 
 class Buffering(Enum):
-    """Whether buffered messages are kept or taken (see the first table of docs/rules/read-ahead.md)."""
+    """Whether buffered messages are kept or taken (see docs/howto/prefetch.md)."""
 
     KEPT = "kept"
     TAKEN = "taken"
