@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
+from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.pool import Pool
 from sqlalchemy.util import greenlet_spawn
@@ -87,10 +88,10 @@ class LoopPool:
             async with asyncio.timeout(self._time_limit) as timeout:
                 blocking = await greenlet_spawn(self._check_out, pool)
         except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
+            if isinstance(error, PoolTimeoutError) or (timeout.expired() and not has_slot and hasattr(pool, "checkedout")):
+                raise ConnectionsExhaustedError("all connections that the engine's pool allows are in use") from None
             if not timeout.expired():
                 raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
-            if not has_slot and hasattr(pool, "checkedout"):
-                raise ConnectionsExhaustedError("all connections that the engine's pool allows are in use") from None
             await self._replace(pool)
             text = f"cannot connect to the history's database: no connection within {self._time_limit:g} s"
             raise DatabaseDisconnectedError(text) from None

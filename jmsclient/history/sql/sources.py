@@ -149,6 +149,8 @@ class SqlSource(ABC):
     @contextmanager
     def lend_async(self, connection: Any) -> Iterator[Any]:
         """Yield the connection through which an async handler uses the open transaction of a psycopg connection."""
+        if driver_of(connection) != "psycopg":
+            raise ConfigurationError("an `async def` handler's transaction needs psycopg or an AsyncEngine")
         from jmsclient.history.sql.psycopg_twins import async_twin, shared
 
         with shared(connection, twin := async_twin(connection)):

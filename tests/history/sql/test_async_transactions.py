@@ -488,3 +488,20 @@ def test_asyncpg_works_behind_pgbouncer(postgresql):
 
         shop.process(*"abcdefgh")
         assert shop.booked == sorted(shop.calls) == list("abcdefgh")
+
+
+@pytest.mark.parametrize("driver", ["url", "asyncpg"])
+def test_work_is_done_once_at_every_crash_point(jms, urls, driver):
+    with ExitStack() as stack:
+        shop = Shop(driver, urls[driver], stack)
+
+        @shop.trigger()
+        async def book(order: str, transaction: HistoryTransaction):
+            await shop.book(transaction.connection, order)
+
+        def check(jms):
+            assert shop.booked == ["a"]
+
+        database = functools.partial(psycopg.connect, shop.direct_url) if driver == "url" else shop.engine
+        clear = functools.partial(shop.execute, f"DELETE FROM {shop.table}")
+        assert jms.crash_everywhere(shop.worker, [(QUEUE, "a")], prepare=clear, check=check, database=database) >= 4
