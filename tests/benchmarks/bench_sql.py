@@ -5,6 +5,7 @@ Both sides of a ratio have the same durability. Against Redis, neither server fl
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import sqlite3
 import tempfile
@@ -69,7 +70,9 @@ def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
         yield connect
 
 
-def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert: str | None = None, batch: int = 1) -> float:
+def _worker_rate(
+    history: DocumentHistory, number: int, concurrency: int, insert: str | None = None, batch: int = 1, *, is_async: bool = False
+) -> float:
     """Return messages per second, from the first handler call to the last completion."""
     url, calls, last_call = f"embedded:{uuid4().hex}", count(1), threading.Event()
     started = 0.0
@@ -90,12 +93,16 @@ def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert
             handle(message)
         transaction.connection.cursor().executemany(insert, [(BODY,)] * len(batch))
 
+    async def book_async(message: Message, transaction: HistoryTransaction) -> None:
+        handle(message)
+        await transaction.connection.execute(insert, (BODY,))
+
     with history, jmsclient.connect(url) as broker:
         producer = broker.create_session().create_producer(Q, persistent=False)
         producer.send_many([Message(BODY, properties={"uuid": str(index)}) for index in range(number)])
         worker = Worker(url, history=history)
         worker.trigger(Q, prefetch=1000, concurrency=concurrency, batch=batch)(
-            book_many if batch > 1 else book if insert else handle
+            book_async if is_async else book_many if batch > 1 else book if insert else handle
         )
         with worker:
             assert last_call.wait(300)
@@ -144,6 +151,32 @@ def by_hand(engine: str, concurrency: int, size: Size) -> float:
         return number / (max(pool.map(loop, range(concurrency))) - started)
 
 
+def in_async_transaction(concurrency: int, size: Size) -> float:
+    with _database("PostgreSQL"):
+        insert = "INSERT INTO orders VALUES (%s)"
+        return _worker_rate(open_history(_server("on")), messages(size) // 2, concurrency, insert, is_async=True)
+
+
+def by_hand_async(concurrency: int, size: Size) -> float:
+    """Run the statements of `by_hand` on a connection per task."""
+    number = messages(size) // 2
+
+    async def loop(first: int) -> float:
+        async with await psycopg.AsyncConnection.connect(_server("on")) as connection:
+            for index in range(first, number, concurrency):
+                if (await connection.execute("INSERT INTO inbox VALUES (%s) ON CONFLICT DO NOTHING", (str(index),))).rowcount:
+                    await connection.execute("INSERT INTO orders VALUES (%s)", (BODY,))
+                await connection.commit()
+            return time.perf_counter()
+
+    async def rate() -> float:
+        started = time.perf_counter()
+        return number / (max(await asyncio.gather(*map(loop, range(concurrency)))) - started)
+
+    with _database("PostgreSQL"):
+        return asyncio.run(rate())
+
+
 RATIOS = (
     Ratio(name="SQL history: PostgreSQL, 32 handlers, to Redis", ours=on_postgresql, theirs=on_redis, target=0.4),
     *(
@@ -155,6 +188,16 @@ RATIOS = (
             pairs=3,
         )
         for engine, concurrency in (("PostgreSQL", 32), ("PostgreSQL", 1), ("MariaDB", 32), ("MariaDB", 1), ("SQLite", 1))
+    ),
+    *(
+        Ratio(
+            name=f"SQL history: PostgreSQL transaction, async, concurrency {concurrency}, to a hand-written async loop",
+            ours=partial(in_async_transaction, concurrency),
+            theirs=partial(by_hand_async, concurrency),
+            target=0.4,
+            pairs=3,
+        )
+        for concurrency in (32, 1)
     ),
     Ratio(
         name="SQL history: PostgreSQL transaction, batches of 50, to a hand-written loop that commits each message",
