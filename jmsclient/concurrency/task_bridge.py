@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import queue
 from collections.abc import Awaitable, Callable
-from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from jmsclient.concurrency.thread_pool import ThreadPool
 
@@ -33,7 +33,10 @@ class TaskBridge:
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
-        self._requests: asyncio.Queue[tuple[Callable[[], Awaitable[Any]] | None, Future[Any]]] = asyncio.Queue()
+        self._requests: asyncio.Queue[Callable[[], Awaitable[Any]] | None] = asyncio.Queue()
+        """What the function asks the task to await, and None once the function has ended."""
+        self._replies: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
+        self._error: BaseException | None = None
         self._cancellation: asyncio.CancelledError | None = None
 
     async def run(self, function: Callable[[], object], threads: ThreadPool) -> None:
@@ -43,59 +46,50 @@ class TaskBridge:
         come too late and is ignored.
         """
         threads.submit(partial(contextvars.copy_context().run, self._call, function))
-        while True:
-            try:
-                start, outcome = await self._requests.get()
-            except asyncio.CancelledError as cancellation:
-                self._cancellation = cancellation
-                continue
-            if start is None:
-                _result(outcome)
-                return
+        while (start := await self._next_request()) is not None:
             try:
                 self.raise_if_cancelled()
-                outcome.set_result(await start())
+                self._replies.put((await start(), None))
             except GeneratorExit:  # the loop was closed, which the thread notices by itself
                 raise
             except BaseException as error:  # noqa: BLE001  # `wait` raises the error on the thread
-                outcome.set_exception(error)
+                self._replies.put((None, error))
+        if self._error is not None:
+            raise self._error
 
     def wait(self, start: Callable[[], Awaitable[T]]) -> T:
         """Await `start()` in the task, and return its result. Raises CancelledError if the task is cancelled or its loop closed."""
-        outcome: Future[T] = Future()
-        self._request(start, outcome)
-        if not wait_on_loop(outcome, self.loop):
-            raise asyncio.CancelledError
-        return _result(outcome)
+        self._request(start)
+        while not self.loop.is_closed() or not self._replies.empty():
+            try:
+                result, error = self._replies.get(timeout=POLL_INTERVAL)
+            except queue.Empty:
+                continue
+            if error is not None:
+                raise error
+            return cast("T", result)
+        raise asyncio.CancelledError
 
     def raise_if_cancelled(self) -> None:
         """Raise CancelledError if the task has been cancelled while it waited for the thread."""
         if self._cancellation is not None:
             raise self._cancellation
 
+    async def _next_request(self) -> Callable[[], Awaitable[Any]] | None:
+        while True:
+            try:
+                return await self._requests.get()
+            except asyncio.CancelledError as cancellation:
+                self._cancellation = cancellation
+
     def _call(self, function: Callable[[], object]) -> None:
         _CURRENT.set(self)
-        outcome: Future[object] = Future()
         try:
-            outcome.set_result(function())
+            function()
         except BaseException as error:  # noqa: BLE001  # `run` raises the error in the task
-            outcome.set_exception(error)
-        self._request(None, outcome)
+            self._error = error
+        self._request(None)
 
-    def _request(self, start: Callable[[], Awaitable[Any]] | None, outcome: Future[Any]) -> None:
+    def _request(self, start: Callable[[], Awaitable[Any]] | None) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            self.loop.call_soon_threadsafe(self._requests.put_nowait, (start, outcome))
-
-
-def wait_on_loop(outcome: Future[Any], loop: asyncio.AbstractEventLoop) -> bool:
-    """Block until code on `loop` has finished `outcome`. Return False if the loop is closed first."""
-    while not (outcome.done() or loop.is_closed()):
-        with suppress(TimeoutError, CancelledError):
-            outcome.exception(POLL_INTERVAL)
-    return outcome.done()
-
-
-def _result(outcome: Future[T]) -> T:
-    if (error := outcome.exception()) is not None:  # `Future.result` overlooks an exception that is false, such as an empty one
-        raise error
-    return outcome.result()
+            self.loop.call_soon_threadsafe(self._requests.put_nowait, start)

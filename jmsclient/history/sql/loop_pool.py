@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Coroutine
+from concurrent import futures
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -19,7 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.pool import Pool
 from sqlalchemy.util import greenlet_spawn
 
-from jmsclient.concurrency.task_bridge import wait_on_loop
+from jmsclient.concurrency.task_bridge import POLL_INTERVAL
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
 from jmsclient.history.sql.sources import connect_error, free_slots
@@ -68,7 +69,10 @@ class LoopPool:
         except RuntimeError:
             coroutine.close()
         else:
-            if wait_on_loop(outcome, self.loop) and not outcome.cancelled():
+            while not (outcome.done() or self.loop.is_closed()):
+                with suppress(TimeoutError, futures.CancelledError):
+                    outcome.exception(POLL_INTERVAL)
+            if outcome.done() and not outcome.cancelled():
                 error = outcome.exception()
                 if isinstance(error, DBAPIError) and error.orig is not None:
                     raise error.orig
