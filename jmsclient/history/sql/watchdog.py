@@ -17,36 +17,42 @@ from typing import Any
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.sql.drivers import driver_of, socket_of
+from jmsclient.system.fork import forks
 
 TICK = 0.5
 """The longest time that the watchdog's thread sleeps. No timer is shorter, so setting a timer never has to wake the thread."""
 
 
 class Watchdog:
-    """Runs timers on a thread that exists only while a timer is set. Thread-safe."""
+    """Runs timers on a thread that exists only while a timer is set. Thread-safe.
+
+    Each message sets and cancels several timers. That takes no lock, because handler threads would queue for it.
+    """
 
     def __init__(self) -> None:
         self._wakeup = SYSTEM_CLOCK.wakeup()
         self._numbers = itertools.count()
-        self._lock = threading.RLock()  # guards the fields below; held while an action runs, so that `cancel` waits for it
+        self._lock = threading.RLock()  # held while the thread starts or ends, and while an action runs
         self._timers: dict[int, tuple[float, Callable[[], object]]] = {}
         self._thread: threading.Thread | None = None
+        self._fork_count = forks.number
 
     def after(self, seconds: float, action: Callable[[], object]) -> int:
         """Schedule an action that neither blocks nor raises, and return its number for `cancel`."""
         number = next(self._numbers)
-        with self._lock:
-            if self._thread is None or not self._thread.is_alive():
-                self._timers.clear()  # after a fork, the inherited timers refer to the parent's sockets
-                self._thread = threading.Thread(target=self._run, name="jmsclient-history-watchdog", daemon=True)
-                self._thread.start()
-            self._timers[number] = (time.monotonic() + seconds, action)
+        if self._fork_count != forks.number:
+            self._reset_after_fork()
+        self._timers[number] = (time.monotonic() + seconds, action)
+        if self._thread is None:
+            self._start()
         return number
 
     def cancel(self, number: int) -> bool:
         """Remove a timer. Return False if its action has run."""
-        with self._lock:
-            return self._timers.pop(number, None) is not None
+        if self._timers.pop(number, None) is not None:
+            return True
+        with self._lock:  # wait until the action has ended
+            return False
 
     def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
         """Return a context manager that disconnects the driver connection `raw` if its block takes longer than `seconds`.
@@ -70,18 +76,36 @@ class Watchdog:
             self._wakeup.wake()
             thread.join(timeout=TICK)
 
+    def _reset_after_fork(self) -> None:
+        with self._lock:
+            if self._fork_count != forks.number:
+                self._timers.clear()  # the inherited timers refer to the parent's sockets
+                self._thread = None
+                self._fork_count = forks.number
+
+    def _start(self) -> None:
+        with self._lock:
+            if self._thread is None:
+                thread = threading.Thread(target=self._run, name="jmsclient-history-watchdog", daemon=True)
+                thread.start()
+                self._thread = thread
+
     def _run(self) -> None:
         pause = TICK
         while True:
             self._wakeup.wait(pause)
             with self._lock:
                 now = time.monotonic()
-                for number in [number for number, (due, _) in self._timers.items() if due <= now]:
-                    self._timers.pop(number)[1]()
-                if not self._timers:
-                    self._thread = None
+                for number, (due, action) in self._timers.copy().items():
+                    if due <= now and self._timers.pop(number, None) is not None:
+                        with suppress(Exception):  # an error must not end the other timers
+                            action()
+                # `after` adds its timer before it reads `_thread`. So either this thread sees the timer, or `after` starts another.
+                thread, self._thread = self._thread, None
+                if not (timers := self._timers.copy()):
                     return
-                pause = min(TICK, *(due - now for due, _ in self._timers.values()))
+                self._thread = thread
+            pause = min(TICK, *(due - now for due, _ in timers.values()))
 
 
 class _TimeLimit:
