@@ -10,6 +10,9 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from redis.exceptions import MaxConnectionsError
+
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.entries import Entry, State
 from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, Notice, NoticeBoard
@@ -92,8 +95,9 @@ class CompactionGate:
         if self._enabled and time.monotonic() >= self._next_check_at and self._lock.acquire(blocking=False):
             try:
                 self._check()
-            except BaseException:
-                self._is_open, self._absent_since, self._next_check_at = False, None, time.monotonic() + RETRY_INTERVAL
+            except HistoryUnavailableError as error:
+                if not isinstance(error.__cause__, MaxConnectionsError):  # the next call may find a free connection
+                    self._is_open, self._absent_since, self._next_check_at = False, None, time.monotonic() + RETRY_INTERVAL
                 raise
             finally:
                 self._lock.release()

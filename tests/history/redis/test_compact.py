@@ -15,7 +15,7 @@ import redis
 from jmsclient import Message, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.errors import ConfigurationError, HistorySetupError, LeaseLostError
-from jmsclient.history import Claim, Complete, State, open_history
+from jmsclient.history import Claim, CommandBatch, Complete, State, open_history
 from jmsclient.history.commands import Outgoing
 from jmsclient.history.forget import forget
 from jmsclient.history.notices import HEARTBEATS
@@ -181,6 +181,14 @@ def test_missing_permission_fails_the_claim_and_not_the_completion(start_redis):
     server.execute("ACL", "SETUSER", "default", "-hlen")
     with open_history(f"{server.url}?compact=yes") as history, pytest.raises(HistorySetupError):
         history.claim(TRIGGER, "1")
+
+
+def test_busy_connection_pool_does_not_pause_compaction(url, checks_every_call):
+    with open_history(f"{url}?compact=yes&max_connections=1", namespace=uuid4().hex, operation_timeout=30) as history:
+        calls = [history.begin([CommandBatch.of(Complete(trigger=TRIGGER, id=id_, token="a"))]) for id_ in "12"]
+        for call in calls:
+            call.replies()
+        assert [history.lookup(TRIGGER, id_).compact for id_ in "12"] == [True, True]
 
 
 # -- older workers ----------------------------------------------------------------------------------------------------------
