@@ -7,7 +7,8 @@ import click
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
 from jmsclient.cli.output import echo
-from jmsclient.destination import parse_destination
+from jmsclient.cli.suggestions import suggest
+from jmsclient.destination import display_name, parse_destination
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import is_missing_queue
@@ -30,7 +31,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
     with open_connection(url, "browse") as connection:
         destination = core_of(connection).destination_settings.resolve(destination)
         if is_missing_queue(connection, destination):
-            echo(f"{destination.address} was not found; see: jmsclient destinations list", err=True)
+            echo(f"{display_name(destination)} was not found; see: {suggest('destinations list', 'url')}", err=True)
             return 0
         browser = connection.create_session().create_browser(queue, selector)
         try:

@@ -16,6 +16,7 @@ from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import flags_source, run_flags
+from jmsclient.destination import display_name, with_display_names
 from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
 from jmsclient.transport.redaction import HIDDEN, redact
 from jmsclient.worker import Worker
@@ -53,7 +54,7 @@ def overridden_by_code(worker: Worker) -> list[str]:
     """Return a warning for each variable or settings file value that has no effect, because the code sets another value."""
     rows: list[dict[str, Any]] = _worker_rows(worker, TriggerTables())
     warnings = [
-        f"{override['from']} is ignored, because {row['from']} sets {row['setting']}"
+        f"{override['from']} is ignored, because {with_display_names(row['from'])} sets {row['setting']}"
         + ("" if row["value"] in (None, HIDDEN) else f" to {row['value']}")
         for row in rows
         if row["from"].startswith(("the module", "trigger "))
@@ -90,9 +91,9 @@ def _row(settings: LayeredSettings, name: str, trigger: str | None = None) -> di
 
 
 def _cells(row: dict[str, Any]) -> list[str]:
-    origin = row["from"]
+    origin = with_display_names(row["from"])
     if row["trigger"] is not None and not origin.startswith("trigger "):
-        origin += f", for trigger {row['trigger']!r}"
+        origin += f", for trigger {display_name(row['trigger'])!r}"
     for override in row.get("overrides", ()):
         origin += f"; overrides {override['from']}" + ("" if override["value"] is None else f" ({override['value']})")
     return [row["setting"], "-" if row["value"] is None else str(row["value"]), origin]

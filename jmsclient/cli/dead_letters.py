@@ -21,6 +21,7 @@ from jmsclient.cli.output import echo, print_json_lines, print_table, table_opti
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import history_option, namespace_option
+from jmsclient.cli.suggestions import suggest
 from jmsclient.cli.time_options import before_option, since_option
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, MessageFormatError
@@ -36,7 +37,6 @@ from jmsclient.operations.dead_letters import (
     park_for_trigger,
     peek_messages,
 )
-from jmsclient.system.shell import command_line
 from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH, TRIGGER
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def list_dead_letters(
             advice = "name it with --queue, or give the worker's --history and --namespace"
             echo(f"only {queues} was searched; if a trigger sets error_destination, {advice}", err=True)
         elif not rows and queue is not None and is_missing_queue(connection, queues.queues[0]):
-            echo(f"{queues} was not found; see: {command_line('destinations list')}", err=True)
+            echo(f"{queues} was not found; see: {suggest('destinations list', 'url')}", err=True)
     if form == "json":
         print_json_lines(rows)
     elif rows:
@@ -122,7 +122,8 @@ def show_dead_letter(id: str, *, url: str | None, queue: str | None, history: st
         queues = ErrorQueues(connection, queue, history, namespace)
         found = _search(connection, queues, DeadLetterFilter(ids=(id,)), SEARCH_LIMIT)
         if not found:
-            raise click.ClickException(f"there is no message {id!r} on {queues}; see: {command_line('dead-letters list')}")
+            listing = suggest("dead-letters list", "url", "queue", "history", "namespace")
+            raise click.ClickException(f"there is no message {id!r} on {queues}; see: {listing}")
         _, message = found[0]
         if form == "json":
             write_line(format_message(message, form))

@@ -18,6 +18,8 @@ import click
 from jmsclient.cli.connection import is_store_owner, open_connection, url_option
 from jmsclient.cli.holders import release, stuck
 from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
+from jmsclient.cli.suggestions import suggest
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
 from jmsclient.operations.browse import is_missing_queue
 from jmsclient.system.shell import quote_argument
@@ -67,7 +69,7 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
     with open_connection(url, "destinations stats") as connection:
         administration = connection.administration
         if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
-            echo(f"the store has no data for {parsed.address}: it was emptied, or never used", err=True)
+            echo(f"the store has no data for {display_name(parsed)}: it was emptied, or never used", err=True)
             # Create the queue by browsing it, so that it has statistics. It exists until this command ends.
             list(connection.create_session().create_browser(parsed.address))
         results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
@@ -133,8 +135,8 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
         except IllegalStateError as error:
             if administration.statistics(origin).consumption_paused:
                 raise
-            name = quote_argument(origin.address, "SOURCE")
-            raise click.ClickException(f"{error}: first run jmsclient destinations pause consumption {name}") from error
+            pause = suggest(f"destinations pause consumption {quote_argument(display_name(origin), 'SOURCE')}", "url")
+            raise click.ClickException(f"{error}: first run {pause}") from error
     _print_move_result(result, form)
     return _EXIT_FAILURE if result.refused else 0
 
@@ -148,7 +150,7 @@ def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: 
     with open_connection(url, f"destinations {verb}") as connection:
         _require_other_store_owner(connection, verb)
         changed = getattr(connection.administration, f"{verb}_{kind}")(parsed)
-    name = "every destination" if parsed is None else parsed.address
+    name = "every destination" if parsed is None else display_name(parsed)
     state = {"pause": "paused", "resume": "not paused"}[verb]
     echo(f"{kind} of {name} is {state}{'' if changed else ' (unchanged)'}")
 
@@ -187,7 +189,7 @@ def _cells(destination: Destination, statistics: DestinationStatistics) -> list[
     kinds = {name: number for name, number in asdict(statistics.pending_by_kind).items() if number}
     paused = [kind for kind in PAUSE_KINDS if getattr(statistics, f"{kind}_paused")]
     return [
-        destination.address,
+        display_name(destination),
         *[_format_sum(getattr(statistics, f"messages_{column}")) for column in _MESSAGE_COUNT_COLUMNS],
         _format_sum(statistics.bytes_current, statistics.bytes_pending),
         _format_sum(statistics.consumers_current),

@@ -18,6 +18,7 @@ from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import current_user, open_store, source_option
 from jmsclient.cli.output import echo, print_json_lines, table_option
 from jmsclient.cli.setting_options import SettingArgument, SettingOption, namespace_option
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.history.size import HistorySize, format_bytes
 from jmsclient.worker.trigger_names import default_trigger_name
@@ -72,10 +73,10 @@ def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> N
         print_json_lines(entries)
     elif not entries:
         verdict = ": it is New" if not scope.looks_mistyped(trigger) else f" of namespace {namespace}"
-        echo(f"no record of {id} in trigger {trigger}{verdict}")
+        echo(f"no record of {id} in trigger {display_name(trigger)}{verdict}")
     else:
         for entry in entries:
-            for name, value in entry.items():
+            for name, value in (entry | {"trigger": display_name(trigger)}).items():
                 echo(f"{name:<15} {value}{_UNIT_SUFFIXES.get(name, '')}")
     if not entries:
         raise click.exceptions.Exit(1)
@@ -201,7 +202,7 @@ def check(journals: tuple[str, ...], history_ttl: float, form: str) -> int:
 
 def _report_lines(report: Report, journal_count: int) -> Iterable[str]:
     for finding in report.findings:
-        subject = "" if finding.id is None else f": trigger {finding.trigger}, id {finding.id}"
+        subject = "" if finding.id is None else f": trigger {display_name(finding.trigger or '')}, id {finding.id}"
         yield f"{'' if finding.certain else 'perhaps '}{finding.kind}{subject}: {finding.text}"
     processes = f"{report.runs} processes ({report.cut} killed or still running)"
     yield f"{journal_count} journals, {report.lines} lines, {processes}, {report.ids} ids"

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from functools import cached_property
 
 from jmsclient.cli.output import echo
+from jmsclient.destination import display_name
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 
@@ -69,4 +70,4 @@ class HistoryScope:
 
 
 def _format_names(names: Iterable[str]) -> str:
-    return ", ".join(map(repr, sorted(names)))
+    return ", ".join(repr(display_name(name)) for name in sorted(names))

@@ -14,6 +14,8 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.suggestions import suggest
+from jmsclient.destination import display_name
 
 if TYPE_CHECKING:
     from jmsclient.transport.administration import MessageHolder
@@ -63,7 +65,7 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
         administration = connection.administration
         holders = [holder for holder in administration.holders() if holder.owner == owner]
         if not holders:
-            raise click.ClickException(f"no owner named {owner!r} holds a message; see jmsclient destinations stuck")
+            raise click.ClickException(f"no owner named {owner!r} holds a message; see: {suggest('destinations stuck', 'url')}")
         echo(_describe_release(holders), err=True)
         if not yes:
             click.confirm("Continue?", abort=True, err=True)
@@ -73,7 +75,7 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
 
 def _describe_release(holders: Sequence[MessageHolder]) -> str:
     holder = holders[0]
-    messages = " and ".join(f"{_format_count(holding.messages)} of {holding.destination}" for holding in holders)
+    messages = " and ".join(f"{_format_count(holding.messages)} of {display_name(holding.destination)}" for holding in holders)
     owner = holder.owner if holder.host is None else f"{holder.owner} ({holder.host}, process {holder.process})"
     return f"{owner} holds {messages}: all of them {_OUTCOME_TEXTS[holder.outcomes[0]]}{_CLOSE_TEXTS[holder.ends]}"
 
@@ -84,5 +86,6 @@ def _format_count(count: int) -> str:
 
 def _cells(holder: MessageHolder) -> list[str]:
     since = None if holder.since is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(holder.since))
-    values = (holder.owner, holder.destination, holder.messages, since, holder.host, holder.process, holder.address, holder.client)
+    destination = display_name(holder.destination)
+    values = (holder.owner, destination, holder.messages, since, holder.host, holder.process, holder.address, holder.client)
     return ["unknown" if value is None else str(value) for value in values]

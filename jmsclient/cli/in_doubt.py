@@ -20,12 +20,12 @@ from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.setting_options import history_option, namespace_option
+from jmsclient.cli.suggestions import suggest
 from jmsclient.cli.time_options import before_option, since_option
 from jmsclient.destination import with_display_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, printable
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
-from jmsclient.system.shell import command_line
 from jmsclient.transport.redaction import redact
 from jmsclient.trigger.state.parked_sends import check_can_send_again, outgoing_of, send_again
 
@@ -254,7 +254,13 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
     candidates = list(unique.values())
     if not candidates:
         raise click.ClickException(
-            "; ".join([f"no message {id_!r} is In Doubt", *scope.hints(trigger), f"see: {command_line('in-doubt list')}"])
+            "; ".join(
+                [
+                    f"no message {id_!r} is In Doubt",
+                    *scope.hints(trigger),
+                    f"see: {suggest('in-doubt list', 'history', 'namespace')}",
+                ]
+            )
         )
     triggers = {message.trigger for message in candidates}
     if len(triggers) > 1:

@@ -12,6 +12,7 @@ import sys
 from datetime import UTC, datetime
 from typing import Any
 
+from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.events import as_json, omits_traceback
 from jmsclient.trigger.execution.call_context import FIELDS, HandlerLogFilter
@@ -56,7 +57,8 @@ class LineFormatter(logging.Formatter):
         record.message = printable(record.message)
         # Append the id of the message being handled to application records. The text of a library event already has it.
         if not hasattr(record, "event") and all(hasattr(record, name) for name in FIELDS):
-            record.message += " [trigger {jms_trigger}, message {jms_message_id}, attempt {jms_attempt}]".format_map(vars(record))
+            trigger, message_id, attempt = (vars(record)[f"jms_{name}"] for name in ("trigger", "message_id", "attempt"))
+            record.message += f" [trigger {display_name(str(trigger))}, message {message_id}, attempt {attempt}]"
         return super().formatMessage(record)
 
 

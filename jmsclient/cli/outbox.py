@@ -19,6 +19,7 @@ from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.setting_options import SettingOption, namespace_option
+from jmsclient.cli.suggestions import suggest
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
@@ -31,7 +32,6 @@ from jmsclient.outbox.application import open_database
 from jmsclient.outbox.records import is_addressed_to, plain_address, read
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
-from jmsclient.system.shell import command_line
 from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
@@ -248,7 +248,9 @@ def _select(store: OutboxStore, uuids: tuple[str, ...], destination: str | None,
         address = plain_address(physical_destination(destination).address)
         refusals = [refusal for refusal in refusals if is_addressed_to(refusal.destination, address)]
     for unknown in sorted(requested - {refusal.uuid for refusal in refusals}):
-        raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: {command_line('outbox list')}")
+        raise click.ClickException(
+            f"no refused message has the uuid {unknown!r}; see: {suggest('outbox list', 'database', 'namespace')}"
+        )
     return [refusal for refusal in refusals if not requested or refusal.uuid in requested]
 
 

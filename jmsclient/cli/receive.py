@@ -16,6 +16,7 @@ from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.interrupts import DeferredInterrupts
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
 from jmsclient.cli.send import read_seconds
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT
@@ -77,7 +78,7 @@ def receive(
         hint = "; its consumption is paused" if _is_paused(connection, source) else ""
     if limit is not None and received < limit:
         received_text = f"{received} of {limit} messages" if received else "no message"
-        raise click.ClickException(f"{received_text} came from {source.address} within {receive_timeout or 0.0:g} s{hint}")
+        raise click.ClickException(f"{received_text} came from {display_name(source)} within {receive_timeout or 0.0:g} s{hint}")
     return 0
 
 

@@ -11,6 +11,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from jmsclient.cli.output import UNKNOWN
+from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.operations.console.text import Json, format_duration
 
@@ -71,7 +72,7 @@ def _destination_row(destination: Json) -> list[str]:
     numbers = (_format_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
     kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
     subscriptions = ", ".join(destination.get("subscriptions", ()))
-    name = f"{destination['name']} ({subscriptions})" if subscriptions else destination["name"]
+    name = display_name(destination["name"]) + (f" ({subscriptions})" if subscriptions else "")
     return [name, _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
 
@@ -80,7 +81,7 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
     latencies = (UNKNOWN if trigger[name] is None else format_duration(trigger[name]) for name in ("median", "p99"))
     running = f"{trigger['running']} of {trigger['concurrency']}"
     return [
-        trigger["name"],
+        display_name(trigger["name"]),
         trigger["state"],
         running,
         longest,

@@ -13,6 +13,7 @@ from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.operations.trace import Trace, TraceStep
 
@@ -96,4 +97,4 @@ def _cells(step: TraceStep) -> list[str]:
     details = ", ".join(
         f"{name} {' > '.join(value) if isinstance(value, list) else value}" for name, value in visible_details.items()
     )
-    return [timestamp, step.source, step.location or "", step.event, step.actor or "", details]
+    return [timestamp, step.source, display_name(step.location or ""), step.event, step.actor or "", details]

@@ -13,6 +13,7 @@ import click
 
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import SettingOption
+from jmsclient.destination import display_name
 
 COUNTER_COLUMNS = ("new", "duplicate", "in_doubt", "in_progress", "completed", "failed")
 
@@ -95,7 +96,7 @@ def _change_state(verb: str, names: tuple[str, ...], everything: bool, control: 
         raise click.UsageError(f"{verb}: give one NAME or more, or --all")
     for status in _request(control, verb, names, grace):
         reason = f" ({status['reason']})" if status["reason"] else ""
-        echo(f"{status['name']} is {status['state']}{reason}")
+        echo(f"{display_name(status['name'])} is {status['state']}{reason}")
 
 
 def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0) -> list[dict[str, Any]]:
@@ -106,7 +107,7 @@ def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0
 
 def _row(status: dict[str, Any]) -> list[str]:
     return [
-        status["name"],
+        display_name(status["name"]),
         status["state"],
         status["reason"] or "-",
         *(f"{status['counters'][name]:.0f}" for name in COUNTER_COLUMNS),

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id, stored_id_from_listing
 from jmsclient.history.entries import Entry, Forget, State
+from jmsclient.history.suggestions import entry_command
+from jmsclient.system.shell import command_line
 
 
 def forget(
@@ -44,22 +48,23 @@ def forget(
     ((id_form, id_source, entry),) = matches
     command = Forget(trigger=trigger, id=id_form, source=id_source, token="", by=by, history_ttl=history_ttl)
     if entry.state is not State.COMPLETED or not history.exchange([command])[0].done:
-        raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {_advice(entry)}")
+        advice = _advice(entry, lambda words: entry_command(words, history, trigger, id))
+        raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {advice}")
 
 
-def _advice(entry: Entry) -> str:
+def _advice(entry: Entry, command: Callable[[str], str]) -> str:
     """Describe the state of an entry that is not completed, and which command the operator should use instead."""
     match entry.state:
         case State.IN_DOUBT:
-            return "it is In Doubt; to run it: jmsclient in-doubt decide ID --new"
+            return f"it is In Doubt; to run it: {command('in-doubt decide --new')}"
         case State.JOINED:
-            return "it belongs to a join set, which is run or parked as a whole; see: jmsclient in-doubt list"
+            return f"it belongs to a join set, which is run or parked as a whole; see: {command_line('in-doubt list')}"
         case State.PROCESSING if not entry.lease_alive:
-            return "its worker died while handling it; once it is redelivered and parked, run: jmsclient in-doubt decide ID --new"
+            return f"its worker died while handling it; once it is redelivered and parked, run: {command('in-doubt decide --new')}"
         case State.PROCESSING:
-            return "its handler is running; see: jmsclient history show ID"
+            return f"its handler is running; see: {command('history show')}"
         case State.RETRYING:
             return "a retry is already scheduled"
         case State.FAILED:
-            return "its handler failed, and it is about to be dead-lettered; see: jmsclient history show ID"
-    return "its entry has an unknown format or has just changed; see: jmsclient history show ID"
+            return f"its handler failed, and it is about to be dead-lettered; see: {command('history show')}"
+    return f"its entry has an unknown format or has just changed; see: {command('history show')}"

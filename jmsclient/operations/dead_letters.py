@@ -21,6 +21,7 @@ from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.envelope import decode, encode
 from jmsclient.operations.browse import is_missing_queue, properties_of
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
+from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.origin import origin_of
 from jmsclient.trigger.execution.dead_letters import (
@@ -187,7 +188,7 @@ class DeadLetterRetry:
         try:
             if self.target is not None:
                 self.letters.publish([message], target, self.delay)
-                return f"a copy was published, but {error}; once it has arrived, use jmsclient dead-letters drop"
+                return f"a copy was published, but {error}; once it has arrived, use {command_line('dead-letters drop')}"
             if not self.letters.origin_of(message).by_worker:
                 return f"the broker moved it here, and {error}; {self.advice}"
             if (problem := self.to_trigger(message)) is None:
@@ -232,7 +233,7 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
         return None
     if entry is not None and entry.state in (State.COMPLETED, State.JOINED):
         return "it was already requeued and processed"
-    return "its history entry belongs to another run; see jmsclient history show"
+    return f"its history entry belongs to another run; see {command_line('history show')}"
 
 
 def _envelope_to_park(message: Message) -> bytes:

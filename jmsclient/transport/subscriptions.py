@@ -11,7 +11,7 @@ import hashlib
 
 from jmsclient.destination import Destination
 from jmsclient.errors import ConfigurationError
-from jmsclient.system.shell import quote_argument
+from jmsclient.system.shell import command_line, quote_argument
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.receiver import ReceiverSpec
 
@@ -31,7 +31,7 @@ def client_id_of(name: str) -> str:
 
 def unsubscribe_command(name: str) -> str:
     """Return the command that deletes a subscription."""
-    return f"jmsclient subscriptions unsubscribe {quote_argument(name, 'NAME')}"
+    return command_line(f"subscriptions unsubscribe {quote_argument(name, 'NAME')}")
 
 
 def definition_changed(spec: ReceiverSpec, existing: str) -> ConfigurationError:

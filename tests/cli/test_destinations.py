@@ -200,7 +200,7 @@ def test_move_without_pause_fails_with_instructions(held: CommandLine) -> None:
     send(held, queue="rest")
     result = held("destinations", "move", "orders", "rest", "--url", STORE)
     assert (result.returncode, result.stdout) == (1, "")
-    assert "jmsclient destinations pause consumption queue:///orders" in result.stderr
+    assert "jmsclient destinations pause consumption orders" in result.stderr
     assert stats(held)["messages_current"] == 1
 
 

@@ -109,7 +109,7 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     assert any(row.startswith(f"queue:///{name} ") for row in terminal.output("stats").splitlines())
     refused = terminal("move", name, f"live.{name}")
     assert refused.returncode == 1
-    assert f"jmsclient destinations pause consumption queue:///{name}" in refused.stderr
+    assert f"jmsclient destinations pause consumption {name}" in refused.stderr
     assert "is paused\n" in terminal.output("pause", "consumption", name)
     assert "its consumption is paused" in jmsclient("receive", name, "--url", terminal.url).stderr
     moved = terminal("move", name, f"live.{name}")

@@ -1,5 +1,7 @@
 """A command with an empty result reports the limits of its search. Commands accept the application's short trigger names."""
 
+import shlex
+
 import pytest
 
 from jmsclient import Worker, connect
@@ -108,3 +110,10 @@ def test_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkeypa
 )
 def test_exact_trigger_name_takes_precedence(name, expected):
     assert match_trigger(name, {"a", "queue:///a", "queue:///b", "and:queue:///a,queue:///b"}) == expected
+
+
+def test_suggested_command_repeats_the_flags_and_runs(jmsclient):
+    url = "embedded:?store=shop.db"
+    assert jmsclient("send", "orders", "tea", "--url", url).returncode == 0
+    suggestion = jmsclient("browse", "ordres", "--url", url).stderr.partition("see: jmsclient ")[2]
+    assert "orders" in jmsclient(*shlex.split(suggestion)).stdout

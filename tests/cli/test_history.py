@@ -119,7 +119,10 @@ def _release_to(to: State) -> Callable[[DocumentHistory], None]:
         (lambda store: None, "it already counts as New"),
         (lambda store: store.claim("orders", "1"), "its handler is running"),
         (lambda store: store.claim("orders", "1", lease=0.0), "its worker died while handling it"),
-        (lambda store: store.park("orders", "1", token="a", envelope=b"", reason="failed"), "jmsclient in-doubt decide ID --new"),
+        (
+            lambda store: store.park("orders", "1", token="a", envelope=b"", reason="failed"),
+            "jmsclient in-doubt decide --new 1 --trigger orders",
+        ),
         (_complete_as_joined, "it belongs to a join set"),
         (_release_to(State.RETRYING), "a retry is already scheduled"),
         (_release_to(State.FAILED), "about to be dead-lettered"),

@@ -6,6 +6,7 @@ import logging
 import math
 import threading
 import time
+from collections.abc import Callable
 from typing import Any
 
 import redis
@@ -16,6 +17,7 @@ from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.failures import history_error
 from jmsclient.history.redis.servers import ConnectionManager, Request, read_info, receive, send
 from jmsclient.history.redis.url import ConfirmPolicy
+from jmsclient.history.suggestions import trust_command
 
 CHECK_INTERVAL = 60.0
 EVICTING_CHECK_INTERVAL = 5.0
@@ -178,8 +180,9 @@ class PersistenceCheck:
 class DataLossReporter:
     """Reports that a store has lost data, or may have (TR-53). Thread-safe."""
 
-    def __init__(self, display_name: str) -> None:
+    def __init__(self, display_name: str, display_url: Callable[[], str | None]) -> None:
         self._display_name = display_name
+        self._display_url = display_url
         self._lock = threading.Lock()  # guards _known_loss_times
         self._known_loss_times: dict[str, set[object]] = {}
         """All times of data loss seen so far, by the key of the loss mark.
@@ -209,7 +212,7 @@ class DataLossReporter:
                 "history_lost",
                 f"history {self._display_name} {text} entries, parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
-                "If this is a new installation or nothing was lost, run: jmsclient history trust URL",
+                f"If this is a new installation or nothing was lost, run {trust_command(self._display_url())}",
                 level=logging.WARNING if server_changed else logging.INFO,
                 history=self._display_name,
                 reason="changed" if server_changed else "missing",

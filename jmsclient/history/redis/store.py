@@ -108,7 +108,7 @@ class RedisHistory(DocumentHistory):
         self._runner = ScriptRunner(self._connections, self._confirmation)
         self._eviction = EvictionCheck(self._connections, display_name)
         self._persistence = PersistenceCheck(self._connections, display_name)
-        self._loss = DataLossReporter(display_name)
+        self._loss = DataLossReporter(display_name, lambda: self.display_url)
         self._lost_at: dict[str, object] = {}  # the time of the last data loss, by the key of the loss mark
         self._loss_mark_checked_at: dict[str, float] = {}
         self._templates = TemplateCache()

@@ -22,6 +22,7 @@ from jmsclient.history.entries import Claim, Command, Complete, Reply, State
 from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.marks import ServerMark, ServerState, write_mark
+from jmsclient.history.suggestions import trust_command
 
 CHECK_INTERVAL = 1.0
 UNSUPPORTED_CHECK_INTERVAL = 60.0
@@ -198,11 +199,13 @@ class FailoverDetector:
         self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:
+            name = self._display_name()  # a URL, or the name of the history's class
             text = (
-                f"history {self._display_name()} {mark.cause}, and may have lost entries, "
+                f"history {name} {mark.cause}, and may have lost entries, "
                 "parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver, "
-                "unless their handler takes a HistoryTransaction. If nothing was lost, run: jmsclient history trust URL"
+                "unless their handler takes a HistoryTransaction. "
+                f"If nothing was lost, run {trust_command(name if ':' in name else None)}"
             )
             emit("history", "history_lost", text, level=logging.WARNING, history=self._display_name(), reason="changed")
 

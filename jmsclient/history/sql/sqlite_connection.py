@@ -21,6 +21,7 @@ from jmsclient.events import emit
 from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
 from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
+from jmsclient.history.suggestions import trust_command
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
@@ -183,7 +184,7 @@ class SqliteConnection:
             self._connection.execute("INSERT INTO losses VALUES (?)", (self._lost_at,))
             text = (
                 f"history {str(self.path)!r} was replaced: until history_ttl has passed, redelivered messages with "
-                "no entry are In Doubt or go to the resolver. If no entries were lost, run: jmsclient history trust URL"
+                f"no entry are In Doubt or go to the resolver. If no entries were lost, run {trust_command(f'sqlite:{self.path}')}"
             )
             emit("history", "history_lost", text, level=logging.WARNING, history=str(self.path), reason="replaced")
         return self._connection

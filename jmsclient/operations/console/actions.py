@@ -31,6 +31,7 @@ from jmsclient.operations.console.text import Json, as_text, pluralize, short_na
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.operations.trace import TraceStep
+from jmsclient.system.shell import command_line
 from jmsclient.trigger.execution.dead_letters import TRIGGER, dead_letter_id
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, send_again
 from jmsclient.worker.status import OperatorRequest, TriggerAction
@@ -90,7 +91,7 @@ def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> s
     for history in deployment.histories().values():
         if history.durable and history_key is not None and history.lookup_many(trigger, [history_key])[0] is not None:
             return park_for_trigger(history, message, by)
-    return "it came from a topic, and this worker has no durable history for it; use jmsclient dead-letters retry"
+    return f"it came from a topic, and this worker has no durable history for it; use {command_line('dead-letters retry')}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -255,7 +256,7 @@ class ConsoleActions:
         administration, (verb, _, kind) = self._deployment.connection().administration, action.partition("_")
         getattr(administration, action)(destination)
         if verb == "resume" and getattr(administration.statistics(destination), f"{kind}_paused"):
-            raise IllegalStateError(f"the whole broker is paused; run: jmsclient destinations resume {kind} --all")
+            raise IllegalStateError(f"the whole broker is paused; run: {command_line(f'destinations resume {kind} --all')}")
 
     def _release(self, owner: str) -> None:
         administration = self._deployment.connection().administration

@@ -28,6 +28,7 @@ from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.operations.console.timeline import state_of, timeline_of
 from jmsclient.operations.refused_messages import Refusal
 from jmsclient.operations.trace import Trace
+from jmsclient.system.shell import command_line
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT
 from jmsclient.trigger.state.parked_sends import outgoing_of
 
@@ -183,7 +184,7 @@ class MessageViews:
         for row in destinations["items"]:
             depth = (row["messages_current"] or 0) + (row["messages_pending"] or 0)
             if row["role"] != "errors" and depth > MAX_SEARCH_DEPTH:
-                trace.gaps.append(f"{row['name']} has too many messages to search here; use jmsclient trace.")
+                trace.gaps.append(f"{row['name']} has too many messages to search here; use {command_line('trace')}.")
             elif row["role"] == "consumed" or (row["role"] == "other" and depth):
                 with trace.querying("The broker"):
                     trace.query_broker(self._deployment.connection(), [parse_destination(row["key"])])

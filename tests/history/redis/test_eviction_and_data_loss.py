@@ -207,7 +207,7 @@ def test_trusting_the_history_ends_cautious_mode_until_the_next_data_loss(start_
         server.restart()
         reconnect(history)
         assert not claim(history, "2", 2).done
-    assert all("jmsclient history trust URL" in event.text for event in named(events, "history_lost"))
+    assert all("`jmsclient history trust " in event.text for event in named(events, "history_lost"))
 
 
 @pytest.mark.rule("TR-53")

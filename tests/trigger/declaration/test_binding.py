@@ -310,7 +310,8 @@ def test_join_handler_takes_no_history_transaction_and_batch_handler_no_list_of_
     handle.__annotations__ = {"transaction": annotation}
     with pytest.raises(ConfigurationError) as refused:
         kind(handle)
-    assert "HistoryTransaction" not in str(refused.value).partition("; expected ")[2]
+    assert "HistoryTransaction" not in str(refused.value).partition("list[…] of ")[2]
+    assert ("expected HistoryTransaction" in str(refused.value)) == (kind is BatchCall)
 
 
 @pytest.mark.parametrize(

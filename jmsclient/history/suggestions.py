@@ -1,0 +1,44 @@
+"""Builds the commands that logs and errors suggest for a history, so that they work when pasted."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from jmsclient.destination import display_name
+from jmsclient.errors import ConfigurationError, printable
+from jmsclient.history.contract import DocumentHistory
+from jmsclient.settings import read_settings
+from jmsclient.system.shell import command_line, quote_argument
+from jmsclient.transport.redaction import HIDDEN, redact
+
+
+def entry_command(words: str, history: DocumentHistory, trigger: str, entry_id: str | None = None) -> str:
+    """Return a command about a trigger or one of its entries, in backticks, followed by what it still needs, if anything.
+
+    The id is quoted for the shell, because any sender can choose it.
+    """
+    url, note = _url_argument(history.display_url)
+    arguments = ["--trigger", quote_argument(display_name(trigger), "TRIGGER")]
+    arguments += ["--namespace", quote_argument(history.namespace, "NAMESPACE"), *(("--history", url) if url else ())]
+    if entry_id is not None:
+        quoted_id = quote_argument(printable(entry_id), "ID")  # commands accept the escaped form of an id
+        arguments = [*arguments, "--", quoted_id] if entry_id.startswith("-") else [quoted_id, *arguments]
+    return f"`{command_line(' '.join([words, *arguments]))}`{note}"
+
+
+def trust_command(display_url: str | None) -> str:
+    """Return the command that declares a history complete, in the same form as `entry_command`."""
+    url, note = _url_argument(display_url)
+    return f"`{command_line(f'history trust {url}'.rstrip())}`{note}"
+
+
+def _url_argument(display_url: str | None) -> tuple[str, str]:
+    """Return the quoted URL for a command, and a note for the reader. The URL is empty if the command must use the settings."""
+    if display_url is None:
+        return "URL", " with the history's URL"
+    if HIDDEN not in display_url:
+        return quote_argument(display_url, "URL"), ""
+    with suppress(ConfigurationError):
+        if redact(read_settings()["history"] or "", details=False) == display_url:
+            return "", " in the worker's environment"
+    return quote_argument(display_url, "URL"), " with the history's credentials"
