@@ -345,6 +345,7 @@ def parse_destination(value: str | Destination) -> Destination:
     return _parse_uri(value)
 
 
+@lru_cache(maxsize=256)
 def display_name(address: str | Destination) -> str:
     """Return a destination or trigger name as people write it: `orders` for `queue:///orders`.
 
@@ -352,6 +353,9 @@ def display_name(address: str | Destination) -> str:
     be read differently, keep their URI. Any other text is returned unchanged.
     """
     uri = address if isinstance(address, str) else address.address
+    kind, _, members = uri.partition(":")
+    if kind in ("and", "or", "xor") and members.startswith(("queue:", "topic:")):  # the default name of a join
+        return f"{kind}:{','.join(map(display_name, members.split(',')))}"
     name = uri.removeprefix("queue:///")
     for candidate in (unquote(name), name) if name != uri else ():
         with suppress(InvalidDestinationError):

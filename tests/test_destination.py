@@ -189,3 +189,8 @@ def test_invalid_bindings_and_offsets_are_refused(uri):
 def test_display_name_is_short_and_names_the_same_destination(address, shown):
     assert display_name(address) == shown
     assert parse_destination(shown) == parse_destination(address)
+
+
+def test_display_name_of_a_join_shortens_each_queue():
+    assert display_name("and:queue:///orders,topic:///paid") == "and:orders,topic:///paid"
+    assert display_name("and") == "and"

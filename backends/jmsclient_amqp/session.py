@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, Protocol
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
@@ -100,7 +100,9 @@ class AmqpSession(TransportSession):
             receiver.open(deadline, source)
         except InvalidDestinationError:
             if source is not None and self.handle.window_closed:
-                raise BlockedError(f"the queue of {spec.destination.address} cannot be declared: {BLOCKS_PUBLISHERS}") from None
+                raise BlockedError(
+                    f"the queue of {display_name(spec.destination)} cannot be declared: {BLOCKS_PUBLISHERS}"
+                ) from None
             raise
         return receiver
 
@@ -116,7 +118,7 @@ class AmqpSession(TransportSession):
             return None
         source = self._context.queues.declare_for_receiver(spec, deadline)
         if destination.offset is not None and source.type not in ("stream", None):
-            raise InvalidDestinationError(f"{destination.address} is a {source.type} queue; only a stream has an offset")
+            raise InvalidDestinationError(f"{display_name(destination)} is a {source.type} queue; only a stream has an offset")
         return source
 
     def open_sender(self, destination: Destination, deadline: float | None) -> AmqpSender:

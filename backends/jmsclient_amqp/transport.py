@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any, Final, Literal
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -322,7 +322,7 @@ class AmqpTransport(Transport):
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         """Delete a temporary destination on behalf of a session."""
-        self._loop.call(self._delete_temporary, deadline, f"deleting {destination.address}", destination.address)
+        self._loop.call(self._delete_temporary, deadline, f"deleting {display_name(destination)}", destination.address)
         if self.context.queues is not None:
             self.context.queues.delete_temporary(destination, deadline)
 

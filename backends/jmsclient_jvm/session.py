@@ -10,7 +10,7 @@ import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
@@ -52,7 +52,7 @@ class JvmSession(TransportSession):
         self._check_open()
         receiver = self._create_receiver(spec, sink)
         try:
-            receiver.executor.submit(receiver.open, IllegalStateError).wait(deadline, f"opening {spec.destination.address}")
+            receiver.executor.submit(receiver.open, IllegalStateError).wait(deadline, f"opening {display_name(spec.destination)}")
         except BaseException:
             receiver.executor.post(receiver.dispose)
             raise
@@ -80,7 +80,7 @@ class JvmSession(TransportSession):
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:
         self._check_open()
         future = self._executor.submit(lambda: JvmSender(self._slot, destination, transacted=self._transaction is not None))
-        return future.wait(deadline, f"opening {destination.address}")
+        return future.wait(deadline, f"opening {display_name(destination)}")
 
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:

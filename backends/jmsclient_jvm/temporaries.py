@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import IllegalStateError, UnsupportedFeatureError
 from jmsclient_jvm.codec.destinations import from_java
 from jmsclient_jvm.context import AUTO, JvmContext
@@ -42,4 +42,4 @@ class TemporaryDestinations:
                 self._created[destination.address].delete()
                 del self._created[destination.address]
 
-        self._slot.executor.submit(delete, IllegalStateError).wait(deadline, f"deleting {destination.address}")
+        self._slot.executor.submit(delete, IllegalStateError).wait(deadline, f"deleting {display_name(destination)}")

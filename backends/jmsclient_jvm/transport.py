@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, ResourceAllocationError, UnsupportedFeatureError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, Peer, Transport, TransportListener, TransportSession
@@ -74,7 +74,7 @@ class JvmTransport(Transport):
         slot = Slot(self.context, AUTO)
         future = slot.executor.submit(lambda: call(slot.session, to_java(self.context, slot.session, destination)))
         slot.executor.submit(slot.close)
-        return future.wait(deadline, f"checking {destination.address}")
+        return future.wait(deadline, f"checking {display_name(destination)}")
 
     def unreceivable_messages(self) -> list[str]:
         return [problem for session in self._sessions.copy() for problem in session.problems()]

@@ -249,7 +249,7 @@ class _TriggerHistory(ExitStack):
         other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
         # The trigger's workers use another namespace, so they would never run a copy that is parked here.
         if other_namespaces and trigger not in scope.triggers:
-            return f"its trigger {trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
+            return f"its trigger {display_name(trigger)!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
         return park_for_trigger(store, message, current_user())
 
 

@@ -134,7 +134,9 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
         try:
             forget(store, trigger, id, user, source=source)
         except IllegalStateError as error:
-            reason = str(error) if not scope.looks_mistyped(trigger) else f"no record of {id!r} in trigger {trigger!r}"
+            reason = (
+                str(error) if not scope.looks_mistyped(trigger) else f"no record of {id!r} in trigger {display_name(trigger)!r}"
+            )
             raise IllegalStateError("; ".join([reason, *scope.hints(trigger)])) from error
     echo(f"{trigger} {id}: forgotten by {user}; it was acknowledged, so send it again to process it")
 

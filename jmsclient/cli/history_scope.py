@@ -54,7 +54,7 @@ class HistoryScope:
             return ["this history has no entries in any namespace: check that --history is the worker's"]
         hints = []
         if trigger and self.triggers and trigger not in self.triggers:
-            hints.append(f"trigger {trigger!r} has no entries, but these triggers do: {_format_names(self.triggers)}")
+            hints.append(f"trigger {display_name(trigger)!r} has no entries, but these triggers do: {_format_names(self.triggers)}")
         elif trigger and (default := default_trigger_name(trigger)) in self.triggers - {trigger}:
             hints.append(f"{default!r} is a separate trigger and was not searched")
         if self.other_namespaces:

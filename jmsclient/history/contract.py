@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Literal, Self
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.deprecated import forward_deprecated_names
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.history.entries import (
     Claim,
@@ -358,7 +359,9 @@ class DocumentHistory(ABC):
             command = Decide(trigger=trigger, id=id_form, source=source or "JMSMessageID", token="", decision=decision, by=by)
             if self.exchange([command])[0].done:
                 return
-        raise IllegalStateError(f"no message {id!r} of trigger {trigger!r} is In Doubt: it may have been settled meanwhile")
+        raise IllegalStateError(
+            f"no message {id!r} of trigger {display_name(trigger)!r} is In Doubt: it may have been settled meanwhile"
+        )
 
     # -- single commands --------------------------------------------------------------------------------------------
 
@@ -559,7 +562,8 @@ class DocumentHistory(ABC):
         reply = self.exchange([command])[0]
         if reply.lease_lost:
             raise LeaseLostError(
-                f"trigger {command.trigger!r}, id {command.id!r}: another owner holds the entry; do not acknowledge this message"
+                f"trigger {display_name(command.trigger)!r}, id {command.id!r}: another owner holds the entry; "
+                f"do not acknowledge this message"
             )
 
     def __enter__(self) -> Self:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id, stored_id_from_listing
 from jmsclient.history.entries import Entry, Forget, State
@@ -44,12 +45,12 @@ def forget(
     if len(matches) > 1:
         raise ConfigurationError(f"{id!r} is recorded under {len(matches)} id sources; give source= ({', '.join(sources)})")
     if not matches:
-        raise IllegalStateError(f"no record of {id!r} in trigger {trigger!r}: it already counts as New")
+        raise IllegalStateError(f"no record of {id!r} in trigger {display_name(trigger)!r}: it already counts as New")
     ((id_form, id_source, entry),) = matches
     command = Forget(trigger=trigger, id=id_form, source=id_source, token="", by=by, history_ttl=history_ttl)
     if entry.state is not State.COMPLETED or not history.exchange([command])[0].done:
         advice = _advice(entry, lambda words: entry_command(words, history, trigger, id))
-        raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {advice}")
+        raise IllegalStateError(f"{id!r} of trigger {display_name(trigger)!r} is not completed: {advice}")
 
 
 def _advice(entry: Entry, command: Callable[[str], str]) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit
 
 
@@ -46,7 +47,7 @@ def warn_of_short_history_ttl(
     emit(
         "history",
         "history_ttl_short",
-        f"trigger {trigger!r}: history_ttl={history_ttl:g} s is shorter than {needed:g} s = lease {lease:g} + "
+        f"trigger {display_name(trigger)!r}: history_ttl={history_ttl:g} s is shorter than {needed:g} s = lease {lease:g} + "
         f"max_deliveries {max_deliveries} x (redelivery delay {redelivery_delay:g} + retries {retry_budget:g}) + "
         f"max_outage {max_outage:g}: a message redelivered after that is New",
         level=logging.WARNING,

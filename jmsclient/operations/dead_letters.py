@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.commands import Claim, Decide, Entry, Park, State
 from jmsclient.history.contract import new_token, stored_id
@@ -178,7 +178,7 @@ class DeadLetterRetry:
             elif isinstance(failure, NotAQueueError):
                 yield RetryResult(message, problem=self._retry_to_non_queue(message, target, failure))
             else:
-                yield RetryResult(message, problem=f"it cannot be sent to {target.address}: {failure}")
+                yield RetryResult(message, problem=f"it cannot be sent to {display_name(target)}: {failure}")
 
     def _retry_to_non_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
         """Retry a message whose target is not a plain queue, such as a topic or an exchange that may discard the message.

@@ -10,7 +10,7 @@ from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
-from jmsclient.destination import with_display_names
+from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, describe_error
 from jmsclient.events import emit
 from jmsclient.history.contract import new_token
@@ -248,7 +248,9 @@ class Relay:
         if rows is None:
             return False
         rows, blocked_positions = self._spellings.split(queue, rows)
-        self._standstills.setdefault(queue, Standstill(self._clock, f"the broker has not confirmed a send to {queue.destination}"))
+        self._standstills.setdefault(
+            queue, Standstill(self._clock, f"the broker has not confirmed a send to {display_name(queue.destination)}")
+        )
         result = self._sender.send(queue.destination, rows)
         result.refused |= blocked_positions
         result.destinations |= dict.fromkeys(blocked_positions, queue.destination)
@@ -265,7 +267,9 @@ class Relay:
         return progressed
 
     def _block(self, queue: OutboxQueue, error: JmsClientError | None) -> None:
-        self._standstills.setdefault(queue, Standstill(self._clock, "")).cause = f"cannot send to {queue.destination}: {error}"
+        self._standstills.setdefault(
+            queue, Standstill(self._clock, "")
+        ).cause = f"cannot send to {display_name(queue.destination)}: {error}"
         # The interval grows with the number of blocked queues, so that retrying them leaves time for the other queues.
         self._retry_at[queue] = self._clock.monotonic() + RETRY_INTERVAL * (1 + len(self._retry_at))
         if queue not in self._delayed:

@@ -6,6 +6,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from jmsclient.destination import display_name
 from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages
 from jmsclient.transport.contract import Arrival
 
@@ -25,7 +26,7 @@ def loss_emitter(area: str, destination: str) -> LossCallback:
 
     def emit_loss(reason: str, message_ids: Sequence[str | None]) -> None:
         name, text, level = _EVENTS[reason]
-        emit_messages(area, name, f"of {destination} {text}", message_ids, level=level, destination=destination)
+        emit_messages(area, name, f"of {display_name(destination)} {text}", message_ids, level=level, destination=destination)
 
     return emit_loss
 

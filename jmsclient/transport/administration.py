@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
 from jmsclient.deprecated import forward_deprecated_names
-from jmsclient.destination import Destination, Queue, Topic, parse_destination
+from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import Outcome
@@ -468,7 +468,7 @@ class Administration(ABC):
 
         `settings` holds all keyword arguments of those calls, which have not been validated.
         """
-        raise UnsupportedFeatureError(f"{destination.address}: this broker does not support creating destinations")
+        raise UnsupportedFeatureError(f"{display_name(destination)}: this broker does not support creating destinations")
 
     @abstractmethod
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
@@ -514,9 +514,9 @@ def checked_target(source: Destination, target: str | Destination) -> Queue:
     """
     queue = parse_destination(target)
     if not isinstance(queue, Queue):
-        raise InvalidDestinationError(f"{queue.address}: the target of a move must be a queue")
+        raise InvalidDestinationError(f"{display_name(queue)}: the target of a move must be a queue")
     if source.address == queue.address:
-        raise ConfigurationError(f"{queue.address}: the target of a move must differ from its source")
+        raise ConfigurationError(f"{display_name(queue)}: the target of a move must differ from its source")
     return queue
 
 

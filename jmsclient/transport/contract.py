@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 from jmsclient.clock import Clock
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.deprecated import forward_deprecated_members
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.message import Content
 from jmsclient.transport.capabilities import Capabilities
@@ -231,7 +231,7 @@ class NotAQueueError(InvalidDestinationError):
     @classmethod
     def of(cls, destination: Destination) -> NotAQueueError:
         """Create the error for this destination."""
-        return cls(f"{destination.address} is not a queue, so the broker may confirm a message and store it nowhere")
+        return cls(f"{display_name(destination)} is not a queue, so the broker may confirm a message and store it nowhere")
 
 
 @forward_deprecated_members

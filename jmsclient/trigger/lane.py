@@ -14,7 +14,7 @@ from functools import partial
 from typing import Literal
 
 from jmsclient.clock import Clock
-from jmsclient.destination import Persistence, ReadAheadAllowed
+from jmsclient.destination import Persistence, ReadAheadAllowed, display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
@@ -217,7 +217,8 @@ def _check_timeout(declaration: Declaration) -> None:
     with suppress(HistoryUnavailableError):
         if declaration.history.has_single_writer():
             raise ConfigurationError(
-                f"trigger {declaration.name!r}: timeout= cannot be used with a HistoryTransaction on SQLite, because a handler "
+                f"trigger {display_name(declaration.name)!r}: timeout= cannot be used with a HistoryTransaction on "
+                f"SQLite, because a handler "
                 "that hangs would keep the only write lock and stop every trigger; remove timeout=, or use PostgreSQL"
             )
 
@@ -232,7 +233,8 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
     limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity
     if limit is not None and needed > limit:
         raise ConfigurationError(
-            f"trigger {declaration.name!r} needs {needed} unacknowledged messages at once, but this connection allows {limit} per "
+            f"trigger {display_name(declaration.name)!r} needs {needed} unacknowledged messages at once, "
+            f"but this connection allows {limit} per "
             "consumer; lower concurrency, batch or prefetch, or raise the connection's limit"
         )
     window = declaration.window
@@ -246,7 +248,7 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
 
 def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     ids = [arrival.content.message_id for arrival in batch]
-    text = f"entered the buffer of trigger {trigger!r}"
+    text = f"entered the buffer of trigger {display_name(trigger)!r}"
     emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, is_final=False, trigger=trigger)
 
 
@@ -257,7 +259,9 @@ def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
     )
     level = logging.INFO if was_requested else logging.DEBUG
     name, status = declaration.name, read_ahead.status.name
-    emit("trigger", "read_ahead", f"trigger {name!r}: {read_ahead.explain()}", level=level, trigger=name, status=status)
+    emit(
+        "trigger", "read_ahead", f"trigger {display_name(name)!r}: {read_ahead.explain()}", level=level, trigger=name, status=status
+    )
 
 
 def _decide_read_ahead(

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 
 from jmsclient.clock import Clock
+from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.trigger.lane import Lane
@@ -160,7 +161,10 @@ class LanePool:
             lane.discard()
         except (JmsClientError, RuntimeError) as error:  # RuntimeError: the system refused another thread
             if not self._is_frozen:
-                text = f"trigger {self._trigger!r} cannot add a handler to its {len(self._lanes)}, and tries again later: {error}"
+                text = (
+                    f"trigger {display_name(self._trigger)!r} cannot add a handler to its {len(self._lanes)}, "
+                    f"and tries again later: {error}"
+                )
                 emit("trigger", "concurrency_limited", text, level=logging.WARNING, trigger=self._trigger)
             return False
         return True

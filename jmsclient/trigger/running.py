@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Literal
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
-from jmsclient.destination import Topic
+from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
@@ -131,7 +131,7 @@ class RunningTrigger:
         """
         if declaration.transacted and not transport.capabilities.transactions:
             raise UnsupportedFeatureError(
-                f"trigger {declaration.name!r}: transacted=True, but this broker does not support transactions"
+                f"trigger {display_name(declaration.name)!r}: transacted=True, but this broker does not support transactions"
             )
         no_queue = declaration.error_destination is None and transport.error_destination is None
         cannot_dead_letter = no_queue and transport.capabilities.reject != "dead_letter" and not declaration.durable
@@ -143,7 +143,8 @@ class RunningTrigger:
         setting = next((name for name, value in settings.items() if value == "dead_letter"), None)
         if cannot_dead_letter and setting is not None:
             raise ConfigurationError(
-                f"trigger {declaration.name!r}: {setting} is 'dead_letter', but this broker has no error destination of its own; "
+                f"trigger {display_name(declaration.name)!r}: {setting} is 'dead_letter', "
+                f"but this broker has no error destination of its own; "
                 "set error_destination="
             )
         publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings, declaration.ordered)
@@ -387,7 +388,7 @@ class RunningTrigger:
     def _enable(self, actor: str, *, suspended: Container[str]) -> None:
         with self._state_lock:
             if self._is_closing:
-                raise IllegalStateError(f"trigger {self.declaration.name!r}: its worker has stopped")
+                raise IllegalStateError(f"trigger {display_name(self.declaration.name)!r}: its worker has stopped")
             if self._disabled:
                 self._open(actor if APPLICATION in suspended else None, retries_exhausted=RETRY_FAILURE in suspended)
                 self._repeat_stop()
@@ -447,7 +448,7 @@ class RunningTrigger:
 
     def _emit(self, name: str, text: str, actor: str) -> None:
         trigger = self.declaration.name
-        emit("trigger", name, f"trigger {trigger!r} {text}", trigger=trigger, reason=name, actor=actor)
+        emit("trigger", name, f"trigger {display_name(trigger)!r} {text}", trigger=trigger, reason=name, actor=actor)
 
     # -- shutdown -----------------------------------------------------------------------------------------------------
 
@@ -503,7 +504,7 @@ def _log_order_scope(name: str, order_by: str) -> None:
         ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
     )
     text = (
-        f"trigger {name!r} keeps messages with the same {key} in order within this worker; "
+        f"trigger {display_name(name)!r} keeps messages with the same {key} in order within this worker; "
         f"other workers may run them concurrently{caveat}"
     )
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)

@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from jmsclient.clock import Clock
+from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError, RequestTimeoutError
 from jmsclient.events import emit
 from jmsclient.history.positions import PositionLease
@@ -192,7 +193,7 @@ class StreamSubscription(Receiver):
 
     def _emit(self, event: str, text: str, level: int) -> None:
         trigger, subscription, address = self._declaration.name, self._declaration.subscription, self._spec.destination.address
-        text = f"trigger {trigger!r}: subscription {subscription!r} of stream {address} {text}"
+        text = f"trigger {display_name(trigger)!r}: subscription {subscription!r} of stream {display_name(address)} {text}"
         emit("trigger", event, text, level=level, trigger=trigger, destination=address)
 
     # -- Receiver interface -------------------------------------------------------------------------------------------

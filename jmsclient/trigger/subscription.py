@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
-from jmsclient.destination import Topic
+from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import Capabilities
@@ -30,7 +30,7 @@ def receiver_spec(declaration: Declaration, capabilities: Capabilities) -> Recei
         return ReceiverSpec(destination=destination, selector=selector)
     if declaration.subscription is None:
         return ReceiverSpec(destination=destination, selector=selector, kind="topic")
-    subject = f"trigger {declaration.name!r}: subscription={declaration.subscription!r}"
+    subject = f"trigger {display_name(declaration.name)!r}: subscription={declaration.subscription!r}"
     if not capabilities.durable_subscriptions:
         raise UnsupportedFeatureError(
             f"{subject}, but this broker has no durable subscriptions; consume from a queue that is bound to the topic"
@@ -73,12 +73,13 @@ def log_subscriptions(declaration: Declaration, capabilities: Capabilities) -> N
     """Log the trigger's durable subscriptions. If it has a durable history but no subscription, warn of what it will miss."""
     name = declaration.name
     for topic, subscription in subscriptions_of(declaration, capabilities).items():
-        text = f"trigger {name!r} consumes the durable subscription {subscription!r} of {topic.address}"
+        text = f"trigger {display_name(name)!r} consumes the durable subscription {subscription!r} of {display_name(topic)}"
         emit("trigger", "subscribed", text, trigger=name, destination=topic.address, subscription=subscription)
     topics = ", ".join(source.address for source in declaration.destinations if isinstance(source, Topic))
     if topics and declaration.durable and declaration.subscription is None:
         text = (
-            f"trigger {name!r} misses the messages that are published to {topics} while it is stopped or disconnected, and a "
+            f"trigger {display_name(name)!r} misses the messages that are published to {topics} while it is stopped "
+            f"or disconnected, and a "
             "crash loses those that it has not finished; set subscription='NAME' to have the broker keep them"
         )
         emit("trigger", "no_subscription", text, level=logging.WARNING, trigger=name)

@@ -11,6 +11,7 @@ from types import EllipsisType
 from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.destination import display_name
 from jmsclient.errors import (
     ConfigurationError,
 )
@@ -175,7 +176,8 @@ class WorkerConfig:
             history = None if declared_history is None else environment["history_for"](declared_history, namespace)
             if takes_transaction(definition.function) and history is not None and not history.transactional:
                 raise ConfigurationError(
-                    f"trigger {name!r}: its handler takes a HistoryTransaction, so the fixture cannot replace its history; "
+                    f"trigger {display_name(name)!r}: its handler takes a HistoryTransaction, "
+                    f"so the fixture cannot replace its history; "
                     "pass a test database: jms.run(worker, history=SqlHistory(…)), or jms.crash_everywhere(…, database=connect)"
                 )
             error_destination = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]

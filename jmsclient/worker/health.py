@@ -11,6 +11,7 @@ from functools import partial
 from typing import Literal
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.events import MAX_WARNING_LENGTH, emit
 from jmsclient.exporters.totals import standstills
@@ -53,7 +54,7 @@ class Health:
                 stuck.append(name)
                 if name not in self._reported_stuck:
                     self._reported_stuck.add(name)
-                    text = f"trigger {name!r} is stuck: {problem}; restart the worker"
+                    text = f"trigger {display_name(name)!r} is stuck: {problem}; restart the worker"
                     emit("worker", "handlers_stuck", text, level=logging.ERROR, trigger=name)
                 continue
             for pipeline in trigger.pipelines:
@@ -127,5 +128,5 @@ class Health:
     def _report_stuck_loop(self, name: str, pipeline: Pipeline, seconds: float) -> None:
         if pipeline not in self._reported_pipelines:
             self._reported_pipelines.add(pipeline)
-            text = f"trigger {name!r} is stuck: its loop has not run for {seconds:.0f} s; restart the worker"
+            text = f"trigger {display_name(name)!r} is stuck: its loop has not run for {seconds:.0f} s; restart the worker"
             emit("worker", "pipeline_stands", text, level=logging.ERROR, trigger=name, seconds=round(seconds, 1))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.notices import NoticeBoard
@@ -42,7 +43,8 @@ def _record_trigger(board: NoticeBoard, trigger: str, subscription: str, *, has_
     board.post(TRIGGERS, subscription, trigger, TTL)
     for other in [notice.name for notice in board.read(TRIGGERS) if notice.text == trigger and notice.name != subscription]:
         conflict = (
-            f"trigger {trigger!r} has subscription={subscription!r}, but its history knows it with subscription={other!r}. "
+            f"trigger {display_name(trigger)!r} has subscription={subscription!r}, "
+            f"but its history knows it with subscription={other!r}. "
             "If that is another service, give each its own Worker(name=…), or each message runs in only one of them. "
             f"If {subscription!r} replaces {other!r}"
         )
@@ -60,7 +62,8 @@ def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilit
         if (previous := previous_names.get(name, current)) != current:
             _warn(
                 declaration.name,
-                f"the topic or selector of subscription {name!r} has changed, so trigger {declaration.name!r} now consumes "
+                f"the topic or selector of subscription {name!r} has changed, "
+                f"so trigger {display_name(declaration.name)!r} now consumes "
                 f"{current!r}. The old subscription keeps its messages and collects more. Let the old version finish them, "
                 f"then run: {unsubscribe_command(previous)}",
             )

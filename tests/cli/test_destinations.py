@@ -87,7 +87,7 @@ def test_stats_of_all_destinations_are_printed_as_a_table(store: CommandLine) ->
     send(store, "tea!", 3)
     head, *rows = run_destinations(store, "stats").splitlines()
     assert head.split()[:5] == ["destination", "current", "pending", "high", "received"]
-    (row,) = [row for row in rows if row.startswith("queue:///orders ")]
+    (row,) = [row for row in rows if row.startswith("orders ")]
     assert row.split() == ["queue:///orders", "3", "0", "3", "3", "12", "0", "0", "-", "-"]
 
 
@@ -107,7 +107,7 @@ def test_stats_of_an_emptied_queue_are_zero(jmsclient: CommandLine) -> None:
 def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
     result = held("destinations", "stats", "nowhere", "--url", STORE)
     assert (result.returncode, result.stdout) == (2, "")
-    assert "queue:///nowhere" in result.stderr
+    assert "nowhere" in result.stderr
 
 
 # -- pausing -------------------------------------------------------------------------------------------------------------
@@ -116,17 +116,17 @@ def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
 def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) -> None:
     """The worker receives the waiting message only after the resume (IF-20)."""
     worker = held.started[0]
-    assert run_destinations(held, "pause", "consumption", "work") == "consumption of queue:///work is paused\n"
-    assert run_destinations(held, "pause", "consumption", "work") == "consumption of queue:///work is paused (unchanged)\n"
+    assert run_destinations(held, "pause", "consumption", "work") == "consumption of work is paused\n"
+    assert run_destinations(held, "pause", "consumption", "work") == "consumption of work is paused (unchanged)\n"
     send(held, "order 1", queue="work")
     assert stats(held, "work")["consumption_paused"]
     assert stats(held, "work")["messages_current"] == 1
     assert "worked" not in worker.text()
     result = held("receive", "work", "--url", STORE)
-    assert result.stderr == "jmsclient: no message came from queue:///work within 0 s; its consumption is paused\n"
-    assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused\n"
+    assert result.stderr == "jmsclient: no message came from work within 0 s; its consumption is paused\n"
+    assert run_destinations(held, "resume", "consumption", "work") == "consumption of work is not paused\n"
     worker.wait_for("worked order 1\n")
-    assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused (unchanged)\n"
+    assert run_destinations(held, "resume", "consumption", "work") == "consumption of work is not paused (unchanged)\n"
 
 
 @pytest.mark.parametrize("kind", ["production", "insertion"])
@@ -161,7 +161,7 @@ def test_pause_and_resume_require_a_running_store_owner(jmsclient: CommandLine, 
 def test_pause_of_an_unknown_destination_fails(held: CommandLine) -> None:
     result = held("destinations", "pause", "consumption", "nowhere", "--url", STORE)
     assert (result.returncode, result.stdout) == (2, "")
-    assert "queue:///nowhere" in result.stderr
+    assert "nowhere" in result.stderr
 
 
 # -- moving --------------------------------------------------------------------------------------------------------------

@@ -106,7 +106,7 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     assert (stats["messages_current"], stats["messages_pending"], stats["messages_high"]) == (2, 1, None)
     row = terminal.output("stats", name).splitlines()[1].split()
     assert row[:5] == [f"queue:///{name}", "2", "1", "?", "3"]
-    assert any(row.startswith(f"queue:///{name} ") for row in terminal.output("stats").splitlines())
+    assert any(row.startswith(f"{name} ") for row in terminal.output("stats").splitlines())
     refused = terminal("move", name, f"live.{name}")
     assert refused.returncode == 1
     assert f"jmsclient destinations pause consumption {name}" in refused.stderr

@@ -40,8 +40,8 @@ def cli(tmp_path, monkeypatch, capsys):
         ("history stats", 0, "'shop'"),
         ("history trust", 0, "'shop'"),
         ("trace order-1", 1, "'shop'"),
-        ("in-doubt list --namespace shop --trigger odrers", 0, "'queue:///orders'"),
-        ("history show order-1 --namespace shop --trigger odrers", 1, "'queue:///orders'"),
+        ("in-doubt list --namespace shop --trigger odrers", 0, "'orders'"),
+        ("history show order-1 --namespace shop --trigger odrers", 1, "'orders'"),
         ("history check empty.jsonl", 0, "nothing was checked"),
     ],
 )
@@ -101,7 +101,7 @@ def test_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkeypa
 
     with worker:
         assert worker.triggers["queue:///orders"].declaration.history.namespace == namespace
-        assert cli("triggers suspend orders --control control.sock")[1].startswith("queue:///orders is")
+        assert cli("triggers suspend orders --control control.sock")[1].startswith("orders is")
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,7 @@ def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> N
     owner = str(holder["owner"])
     refused = hung("destinations", "release", owner, "--url", STORE, stdin=b"n\n")
     assert refused.returncode == 130
-    assert "holds 1 message of queue:///orders: all of them are requeued, counted as failed" in refused.stderr
+    assert "holds 1 message of orders: all of them are requeued, counted as failed" in refused.stderr
     assert len(list_holders(hung)) == 1
     result = hung("destinations", "release", owner, "--yes", "--url", STORE)
     assert (result.returncode, result.stdout) == (0, f"{owner} no longer holds 1 message\n")

@@ -56,8 +56,8 @@ def test_too_few_messages_are_reported_as_a_failure(store: CommandLine) -> None:
     send(store, "tea")
     result = store("receive", "orders", "--url", STORE, "--count", "2", "--timeout", "0.1")
     assert (result.returncode, result.stdout) == (1, "tea\n")
-    assert result.stderr == "jmsclient: 1 of 2 messages came from queue:///orders within 0.1 s\n"
-    assert store("receive", "orders", "--url", STORE).stderr == "jmsclient: no message came from queue:///orders within 0 s\n"
+    assert result.stderr == "jmsclient: 1 of 2 messages came from orders within 0.1 s\n"
+    assert store("receive", "orders", "--url", STORE).stderr == "jmsclient: no message came from orders within 0 s\n"
 
 
 def test_selector_leaves_other_messages_on_the_queue(store: CommandLine) -> None:

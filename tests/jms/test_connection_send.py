@@ -85,7 +85,7 @@ def test_each_request_gets_its_own_reply(url, queue, concurrently, by_message_id
 @pytest.mark.parametrize(
     ("arguments", "error", "text"),
     [
-        ({"timeout": 0.05}, jmsclient.RequestTimeoutError, "no reply from queue:///q within 0.05 s"),
+        ({"timeout": 0.05}, jmsclient.RequestTimeoutError, "no reply from q within 0.05 s"),
         ({"timeout": -1}, jmsclient.ConfigurationError, "timeout=-1"),
         ({"reply_to": "mine"}, jmsclient.ConfigurationError, "sets reply_to itself"),
         ({"priority": 10}, jmsclient.ConfigurationError, "priority=10"),

@@ -24,7 +24,7 @@ def test_pool_reuses_only_idle_sessions():
 def test_send_beyond_the_limit_times_out():
     pool = SessionPool(1)
     first = borrow(pool)
-    with pytest.raises(ResourceAllocationError, match="nothing was sent to queue:///q: 1 other sends"):
+    with pytest.raises(ResourceAllocationError, match="nothing was sent to q: 1 other sends"):
         pool.send(object, QUEUE, lambda _: borrow(pool))
     assert borrow(pool) is first
 

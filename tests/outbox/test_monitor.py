@@ -83,7 +83,7 @@ def test_paused_destination_is_reported_as_standstill(worker, outbox, database, 
         outbox.send("orders", "tea", connection=database)
     with worker:
         standstill = health.Health(worker).standstill
-        wait_until(lambda: str(standstill()).startswith("relay: cannot send to queue:///orders"))
+        wait_until(lambda: str(standstill()).startswith("relay: cannot send to orders"))
         administration.resume_production(Queue("orders"))
         receive("orders", 1)
         wait_until(lambda: standstill() is None)
@@ -98,6 +98,6 @@ def test_backlog_is_counted_while_a_send_hangs(worker, outbox, database, receive
             with database:
                 outbox.send("orders", "tea", connection=database)
             wait_until(lambda count=count: gauge(worker, "outbox_waiting") == count)
-        wait_until(lambda: health.Health(worker).standstill() == "relay: the broker has not confirmed a send to queue:///orders")
+        wait_until(lambda: health.Health(worker).standstill() == "relay: the broker has not confirmed a send to orders")
         confirmed.set()
         receive("orders", 2)

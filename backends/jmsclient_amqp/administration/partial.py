@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, ClassVar, Final, NoReturn
 
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.transport.administration import (
     Administration,
@@ -118,7 +118,7 @@ class PartialAdministration(Administration):
         unsupported = sorted(set(settings) - set(supported))
         if unsupported:
             raise UnsupportedFeatureError(
-                f"{destination.address}: {self.product} does not support {', '.join(unsupported)}; supported settings: "
+                f"{display_name(destination)}: {self.product} does not support {', '.join(unsupported)}; supported settings: "
                 f"{', '.join(sorted(supported))}"
             )
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from jmsclient.destination import Queue, Topic, parse_destination
+from jmsclient.destination import Queue, Topic, display_name, parse_destination
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
 from jmsclient.transport.administration import (
@@ -67,12 +67,12 @@ class RabbitMQAdministration(PartialAdministration):
         queue = parse_destination(destination)
         if isinstance(queue, Topic):
             raise UnsupportedFeatureError(
-                f"{queue.address}: on RabbitMQ a topic is a routing key and stores no messages; specify a queue"
+                f"{display_name(queue)}: on RabbitMQ a topic is a routing key and stores no messages; specify a queue"
             )
         queue = Queue(self._address_format.queue_name(queue))
         details = self._queues.get_queue(queue.name, self._deadline())
         if details is None:
-            raise InvalidDestinationError(f"there is no queue {queue.address}")
+            raise InvalidDestinationError(f"there is no queue {display_name(queue)}")
         return queue, dict(details)
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
@@ -111,7 +111,7 @@ class RabbitMQAdministration(PartialAdministration):
     def drain(self, destination: DestinationLike) -> ManagementResult:
         queue, _ = self._inspect(destination)
         path = f"{queue_path(queue.name)}/messages"
-        reply = self._queues.request("DELETE", path, None, self._deadline(), f"to empty {queue.address}")
+        reply = self._queues.request("DELETE", path, None, self._deadline(), f"to empty {display_name(queue)}")
         return ManagementResult(unnamed=int(reply.body["message_count"]))
 
     # -- creating and deleting destinations -------------------------------------------------------------------------
@@ -130,7 +130,7 @@ class RabbitMQAdministration(PartialAdministration):
         reply = self._queues.declare(queue.name, {"durable": True, "arguments": arguments}, self._deadline())
         if reply.status == _CONFLICT:
             raise IllegalStateError(
-                f"{queue.address} already exists with different settings, which RabbitMQ cannot change: {reply.body}"
+                f"{display_name(queue)} already exists with different settings, which RabbitMQ cannot change: {reply.body}"
             )
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
@@ -140,7 +140,7 @@ class RabbitMQAdministration(PartialAdministration):
     def delete_destination(self, destination: DestinationLike) -> None:
         queue, details = self._inspect(destination)
         if details["consumer_count"]:
-            raise IllegalStateError(f"delete_destination: {queue.address} has consumers; close them first")
+            raise IllegalStateError(f"delete_destination: {display_name(queue)} has consumers; close them first")
         self._queues.delete(queue.name, self._deadline())
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from enum import Enum
 
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.destination import display_name
 from jmsclient.errors import IllegalStateError, InvalidSelectorError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession, SessionMember
@@ -60,7 +61,7 @@ class ReceiverLink:
         takes_all: bool,
         on_released: Callable[[range], None],
     ) -> None:
-        self.description = f"a consumer of {spec.destination.address}"
+        self.description = f"a consumer of {display_name(spec.destination)}"
         self.address = context.product.address_format.address(spec.destination)
         self.offset: bytes | None = None
         """The encoded start position in a stream."""

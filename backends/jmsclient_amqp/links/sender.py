@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, run_blocking, waits
-from jmsclient.destination import Destination, Topic
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     InvalidDestinationError,
@@ -69,7 +69,7 @@ class AmqpSender(Sender):
         self._destination = destination
         self._address_format = context.product.address_format
         self._address = self._target = self._address_format.address(destination)
-        self._description = f"a sender to {destination.address}"
+        self._description = f"a sender to {display_name(destination)}"
         self._ignores_released = isinstance(destination, Topic) and context.product.releases_unheard
         self._transaction = session.transaction
         self._closed = False
@@ -205,7 +205,7 @@ class AmqpSender(Sender):
                 messages, self._address, self._address_format, rabbitmq="rabbitmq" in self._context.product.name_prefixes
             )
         except (AttributeError, OverflowError, TypeError, ValueError, struct.error) as error:
-            text = f"{self._destination.address}: a header has a value that AMQP cannot carry ({error}); nothing was sent"
+            text = f"{display_name(self._destination)}: a header has a value that AMQP cannot carry ({error}); nothing was sent"
             raise MessageFormatError(text) from error
         batch = SendBatch(ids, encoded, self._clock, size=size)
         batch.receipts = messages  # type: ignore[assignment]  # Each message has its id, so it can serve as its own receipt.
@@ -220,7 +220,7 @@ class AmqpSender(Sender):
             )
             if largest > max_bytes:
                 raise MessageTooLargeError(
-                    f"{self._destination.address}: the message has {largest} bytes, but "
+                    f"{display_name(self._destination)}: the message has {largest} bytes, but "
                     f"{self._context.peer.product} accepts at most {max_bytes}; send it in parts, or raise the broker's limit"
                 )
         self._loop.post(self._enqueue, batch)

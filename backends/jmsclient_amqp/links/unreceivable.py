@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
+from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError, MessageFormatError, describe_error, printable
 from jmsclient.events import emit
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
@@ -82,7 +83,7 @@ class UnreceivableDeliveries:
     def _add(self, number: int, start: bytes, problem: str, *, settled: bool) -> str:
         """Register a delivery, and return the text for its log line."""
         message_id, persistent = _identify(start)
-        reason = f"message {message_id or '(no readable id)'} on {self._spec.destination.address} {problem}"
+        reason = f"message {message_id or '(no readable id)'} on {display_name(self._spec.destination)} {problem}"
         if self._spec.kind == "browse":
             return f"{reason}. The browser skips it"
         if settled:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from jmsclient.clock import Clock
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     DestinationPausedError,
@@ -166,7 +166,7 @@ class Admission:
             raise IllegalStateError("the session is closed; nothing was sent")
         if route.production_paused:
             reason = describe_send_pauses((route.flags, *route.parent_flags))
-            raise DestinationPausedError(f"{route.destination.address}: {reason}; nothing was sent; try again after a resume")
+            raise DestinationPausedError(f"{display_name(route.destination)}: {reason}; nothing was sent; try again after a resume")
         quota = route.quota
         if quota is not None:
             self._check_size(route, quota, send.contents)
@@ -180,7 +180,7 @@ class Admission:
                 send.cancel()
             else:
                 raise ResourceAllocationError(
-                    f"{route.destination.address}: the quota is full and the send may not wait; nothing was sent"
+                    f"{display_name(route.destination)}: the quota is full and the send may not wait; nothing was sent"
                 )
 
     def _check_size(self, route: Route, quota: Quota, contents: Sequence[Content]) -> None:
@@ -188,7 +188,7 @@ class Admission:
             size = getattr(content, "size", 0)
             if not quota.can_ever_fit(size):
                 raise MessageTooLargeError(
-                    f"{route.destination.address}: a message of {size} bytes can never fit into a quota of "
+                    f"{display_name(route.destination)}: a message of {size} bytes can never fit into a quota of "
                     f"{quota.messages_maximum} messages and {quota.bytes_maximum} bytes (-1: no maximum); nothing was sent"
                 )
 
@@ -287,7 +287,9 @@ class Admission:
         for waiter in [waiter for waiter in quota.waiting if isinstance(waiter, OngoingSend) and waiter.route is route]:
             quota.waiting.remove(waiter)
             waiter.fail(
-                ResourceAllocationError(f"{route.destination.address} was given another quota while the send waited; send again")
+                ResourceAllocationError(
+                    f"{display_name(route.destination)} was given another quota while the send waited; send again"
+                )
             )
 
     def remove_waiter(self, send: OngoingSend) -> None:

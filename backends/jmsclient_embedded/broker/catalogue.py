@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Literal
 
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
 from jmsclient_embedded.broker.admission import Admission
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
@@ -78,7 +78,7 @@ class Catalogue:
         Raises InvalidDestinationError for a temporary destination that does not exist.
         """
         if destination.name.startswith(TEMPORARY_PREFIX) and destination.address not in self.temporary:
-            raise InvalidDestinationError(f"{destination.address}: this temporary destination was deleted or never existed")
+            raise InvalidDestinationError(f"{display_name(destination)}: this temporary destination was deleted or never existed")
         if isinstance(destination, Topic):
             return self._topics.topic(destination.name)
         return self._dispatcher.get_queue(destination.name)
@@ -91,7 +91,9 @@ class Catalogue:
             else self._dispatcher.queues.get(destination.name)
         )
         if route is None:
-            raise InvalidDestinationError(f"{destination.address}: there is no such destination; create it, or send to it first")
+            raise InvalidDestinationError(
+                f"{display_name(destination)}: there is no such destination; create it, or send to it first"
+            )
         return route
 
     def queues_of(self, destination: Destination | None) -> list[DispatchQueue]:
@@ -228,7 +230,9 @@ class Catalogue:
         address = self._dispatcher.queues[queue.name].destination.address if queue.name in self._dispatcher.queues else queue.name
         name, text = ("threshold_high", "rose to its high") if above else ("threshold_low", "fell to its low")
         count = queue.stats.bytes_current if measure == "bytes" else queue.stats.current
-        self._deferred.add_event(name, f"{measure} on {address} {text} threshold", queue=queue.name, what=measure, count=count)
+        self._deferred.add_event(
+            name, f"{measure} on {display_name(address)} {text} threshold", queue=queue.name, what=measure, count=count
+        )
 
     # -- loading ----------------------------------------------------------------------------------------------------
 
@@ -262,7 +266,7 @@ class Catalogue:
         """Delete a destination and all of its messages. Raises IllegalStateError if it is in use."""
         self._check_unused(destination)
         if any(dispatch_queue.queue.uncommitted for dispatch_queue in self.queues_of(destination)):
-            raise IllegalStateError(f"{destination.address} has messages in open transactions; commit or roll back first")
+            raise IllegalStateError(f"{display_name(destination)} has messages in open transactions; commit or roll back first")
         self._remove(destination, discard)
         self._update_error_destinations()
 
@@ -281,7 +285,9 @@ class Catalogue:
 
     def _check_unused(self, destination: Destination) -> None:
         if any(dispatch_queue.consumers or dispatch_queue.queue.is_held for dispatch_queue in self.queues_of(destination)):
-            raise IllegalStateError(f"{destination.address} has consumers, or messages that are not acknowledged; close them first")
+            raise IllegalStateError(
+                f"{display_name(destination)} has consumers, or messages that are not acknowledged; close them first"
+            )
 
     def _remove(self, destination: Destination, discard: Callable[[DispatchQueue], None]) -> None:
         route, dispatch_queues = self.existing(destination), self.queues_of(destination)
@@ -318,7 +324,7 @@ class Catalogue:
         """Raise InvalidDestinationError if the destination is temporary and was deleted or belongs to another connection."""
         if destination.name.startswith(TEMPORARY_PREFIX) and self.temporary.get(destination.address, _NO_CREATOR) != origin:
             raise InvalidDestinationError(
-                f"{destination.address} was deleted or belongs to another connection; "
+                f"{display_name(destination)} was deleted or belongs to another connection; "
                 "only the connection that created a temporary destination can receive from it"
             )
 

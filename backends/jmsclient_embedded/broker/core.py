@@ -17,6 +17,7 @@ from threading import get_ident
 
 from jmsclient.clock import Clock, Wakeup
 from jmsclient.concurrency.waits import WaitSteps, as_steps
+from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, logger_of
 from jmsclient.message import Content, Texts
@@ -360,7 +361,10 @@ class Broker:
         self.store_writer.delete(entries)
         if entries and dispatch_queue.stored:
             self._deferred.add_messages_event(
-                entries, "messages_deleted", f"of {dispatch_queue.destination.address} {reason}", queue=dispatch_queue.queue.name
+                entries,
+                "messages_deleted",
+                f"of {display_name(dispatch_queue.destination)} {reason}",
+                queue=dispatch_queue.queue.name,
             )
 
     def discard_all(self, dispatch_queue: DispatchQueue) -> None:
@@ -418,7 +422,7 @@ class Broker:
             if waiting and head.state is MessageState.VISIBLE and head.sequence not in self._reported_unit_heads:
                 self._reported_unit_heads.add(head.sequence)
                 text = (
-                    f"unit of order {unit!r} of {dispatch_queue.destination.address} is blocked: "
+                    f"unit of order {unit!r} of {display_name(dispatch_queue.destination)} is blocked: "
                     f"no consumer's selector matches its first message, and {waiting} more are waiting"
                 )
                 self._deferred.add_event(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from jmsclient.clock import Clock
+from jmsclient.destination import display_name
 from jmsclient.message import Body, Content, PropertyValue
 from jmsclient.message.content import properties_size
 from jmsclient.message.copy_rules import kept_by_copy
@@ -128,10 +129,10 @@ class DeadLetterRouter:
         queue = dispatch_queue.queue
         address = dispatch_queue.destination.address
         target = queue.settings.error_destination if queue.settings.expiration_policy == "redirect" else None
-        text = f"of {address} expired"
+        text = f"of {display_name(address)} expired"
         if queue.settings.expiration_policy == "log":
             for entry in entries:
-                entry_text = f"message {entry.content.message_id} of {address} expired"
+                entry_text = f"message {entry.content.message_id} of {display_name(address)} expired"
                 self._deferred.add_event("message_expired", entry_text, queue=queue.name, message_id=entry.content.message_id)
         if target is not None:
             queue.stats.expired -= len(entries)
@@ -150,11 +151,16 @@ class DeadLetterRouter:
             self._store_writer.delete(entries)
             dispatch_queue.queue.stats.discarded += len(entries)
             self._emit_warning(
-                "messages_discarded", f"of {address} discarded ({reason}; it has no error destination)", dispatch_queue, entries
+                "messages_discarded",
+                f"of {display_name(address)} discarded ({reason}; it has no error destination)",
+                dispatch_queue,
+                entries,
             )
             return
         self._redirect(dispatch_queue, target, entries, reason, properties)
-        self._emit_warning("messages_dead_lettered", f"of {address} moved to {target!r} ({reason})", dispatch_queue, entries)
+        self._emit_warning(
+            "messages_dead_lettered", f"of {display_name(address)} moved to {target!r} ({reason})", dispatch_queue, entries
+        )
 
     def _redirect(
         self,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.dispatcher import Dispatcher, take_undelivered
 from jmsclient_embedded.broker.settlement import Settler
@@ -42,7 +42,7 @@ class PauseControl:
         action = "paused" if paused else "resumed"
         self._deferred.add_event(
             f"{pause.value}_{action}",
-            f"{pause.value} {action} on {address}",
+            f"{pause.value} {action} on {display_name(address)}",
             destination=None if destination is None else destination.address,
         )
         for dispatch_queue in dispatch_queues:

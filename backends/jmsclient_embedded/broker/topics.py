@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
-from jmsclient.destination import Topic, is_valid_name
+from jmsclient.destination import Topic, display_name, is_valid_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError
 from jmsclient.message import Content
 from jmsclient.selector import Selector, compile_selector
@@ -117,7 +117,7 @@ class Topics:
             name = f"{next(self._dispatcher.id_counter)}"
         else:
             if not spec.name or not spec.name.strip():
-                raise InvalidDestinationError(f"{spec.destination.address}: a {spec.kind} subscription needs a name")
+                raise InvalidDestinationError(f"{display_name(spec.destination)}: a {spec.kind} subscription needs a name")
             for text in (spec.name, client_id or ""):
                 if not is_valid_name(text):
                     raise InvalidDestinationError(f"{text!r}: control characters and surrogates are not allowed in names")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from jmsclient.destination import Destination, Queue, Topic, parse_destination
+from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, DestinationPausedError, IllegalStateError, InvalidDestinationError
 from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.selector import Selector, compile_selector
@@ -189,7 +189,7 @@ class EmbeddedAdministration(Administration):
             assert isinstance(target_queue, DispatchQueue)
             if target_queue.production_paused:
                 reason = describe_send_pauses((target_queue.flags, *target_queue.parent_flags))
-                raise DestinationPausedError(f"{target_destination.address}: {reason}, so nothing can be moved into it")
+                raise DestinationPausedError(f"{display_name(target_destination)}: {reason}, so nothing can be moved into it")
             return self._remove_messages(
                 dispatch_queues,
                 selection,
@@ -222,9 +222,11 @@ class EmbeddedAdministration(Administration):
         route, dispatch_queues = catalogue.existing(resolved), catalogue.queues_of(resolved)
         flags = (route.flags, *route.parent_flags)
         if not any(pauses.consumption for pauses in flags):
-            raise IllegalStateError(f"{operation}: consumption of {resolved.address} is not paused; call pause_consumption first")
+            raise IllegalStateError(
+                f"{operation}: consumption of {display_name(resolved)} is not paused; call pause_consumption first"
+            )
         if refused := describe_send_pauses(flags):
-            raise IllegalStateError(f"{operation}: {refused} on {resolved.address}; resume first")
+            raise IllegalStateError(f"{operation}: {refused} on {display_name(resolved)}; resume first")
         return dispatch_queues
 
     def _remove_messages(
@@ -296,7 +298,7 @@ class EmbeddedAdministration(Administration):
     def _define(self, resolved: Queue | Topic, settings: dict[str, object]) -> None:
         if resolved.name.startswith(TEMPORARY_PREFIX):
             raise InvalidDestinationError(
-                f"{resolved.address}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker"
+                f"{display_name(resolved)}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker"
             )
         catalogue, queue_settings = self._broker.catalogue, _settings(settings)
         define = catalogue.define_topic if isinstance(resolved, Topic) else catalogue.define_queue

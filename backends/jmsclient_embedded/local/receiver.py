@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from jmsclient.concurrency.waits import WaitSteps, waits
-from jmsclient.destination import Queue, Topic
+from jmsclient.destination import Queue, Topic, display_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receiver, ReceiverSpec, Sink
@@ -38,7 +38,7 @@ class EmbeddedReceiver(Receiver):
         settled = default_outcome(spec.default_outcome) if spec.pre_settled else None
         if is_topic is (spec.kind in ("queue", "browse")):
             raise InvalidDestinationError(
-                f"{spec.destination.address}: a receiver of kind {spec.kind!r} cannot use this type of destination"
+                f"{display_name(spec.destination)}: a receiver of kind {spec.kind!r} cannot use this type of destination"
             )
 
         def attach() -> BrokerConsumer:
@@ -70,7 +70,7 @@ class EmbeddedReceiver(Receiver):
         broker.catalogue.check_receiver(spec.destination, transport)
         if isinstance(spec.destination, Topic):
             if spec.kind in DURABLE_KINDS and spec.destination.name.startswith(TEMPORARY_PREFIX):
-                raise InvalidDestinationError(f"{spec.destination.address}: a temporary topic has no durable subscriptions")
+                raise InvalidDestinationError(f"{display_name(spec.destination)}: a temporary topic has no durable subscriptions")
             return broker.topics.subscribe(spec, transport.client_id, transport)
         return broker.dispatcher.get_queue(spec.destination.name)
 

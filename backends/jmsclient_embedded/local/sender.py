@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from jmsclient.concurrency.waits import WaitSteps, run_blocking, steps_of
-from jmsclient.destination import Destination, Topic
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import RequestTimeoutError, ResourceAllocationError, SendError, StoreError
 from jmsclient.message import PlainContent, Texts
 from jmsclient.transport.contract import Receipt, Sender
@@ -95,7 +95,7 @@ class EmbeddedSender(Sender):
                 confirm_timeout=confirm_timeout,
             )
         except RequestTimeoutError as error:
-            raise SendError(f"{address}: no confirmation within {confirm_timeout} s", in_doubt=ids) from error
+            raise SendError(f"{display_name(address)}: no confirmation within {confirm_timeout} s", in_doubt=ids) from error
         self._raise_if_incomplete(send, ids)
 
     def _settings(self) -> QueueSettings:
@@ -108,13 +108,13 @@ class EmbeddedSender(Sender):
         address, entered = self._destination.address, send.entered
         error = send.error
         if isinstance(error, StoreError):
-            raise SendError(f"{address}: {error}", confirmed=ids[: send.stored], unsent=ids[send.stored :]) from error
+            raise SendError(f"{display_name(address)}: {error}", confirmed=ids[: send.stored], unsent=ids[send.stored :]) from error
         if entered == len(ids) and error is None:
             return
         if error is None:
-            error = ResourceAllocationError(f"{address}: the quota was still full after the send timeout")
+            error = ResourceAllocationError(f"{display_name(address)}: the quota was still full after the send timeout")
         if entered:
-            raise SendError(f"{address}: {error}", confirmed=ids[:entered], unsent=ids[entered:]) from error
+            raise SendError(f"{display_name(address)}: {error}", confirmed=ids[:entered], unsent=ids[entered:]) from error
         raise error
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from cachetools import LRUCache
 
-from jmsclient.destination import Destination, Topic
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import InvalidDestinationError
 from jmsclient_jvm.context import JvmContext
 
@@ -23,12 +23,12 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
     if temporary is not None:
         return temporary
     if destination.jndi and context.naming is None:
-        raise InvalidDestinationError(f"{destination.address} is a JNDI name, but the URL has no jndi.* parameters; add them")
+        raise InvalidDestinationError(f"{display_name(destination)} is a JNDI name, but the URL has no jndi.* parameters; add them")
     with context.naming_lock:
         java_destination = context.profile.java_destination(session, context.naming, destination, takes=takes)
     if not isinstance(java_destination, context.api.Topic if isinstance(destination, Topic) else context.api.Queue):
         raise InvalidDestinationError(
-            f"{destination.address} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
+            f"{display_name(destination)} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
         )
     return java_destination
 

@@ -19,6 +19,7 @@ import jpype
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
+from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, Verb
@@ -132,7 +133,7 @@ class PollingReceiver(Receiver):
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         future = self.executor.submit(partial(self._end_demand, self._total_requested))
-        yield from future.wait_in_steps(deadline, f"receiving from {self.spec.destination.address}")
+        yield from future.wait_in_steps(deadline, f"receiving from {display_name(self.spec.destination)}")
 
     def close(self, deadline: float | None) -> None:
         if self.is_closed:
@@ -141,7 +142,7 @@ class PollingReceiver(Receiver):
         future = self.executor.submit(self._detach, ConnectionLostError)
         if not self.executor.is_current:
             with suppress(ConnectionLostError):
-                future.wait(deadline, f"closing the consumer of {self.spec.destination.address}")
+                future.wait(deadline, f"closing the consumer of {display_name(self.spec.destination)}")
 
     def _has_demand(self) -> bool:
         return self._total_requested > self._total_served and not (self.is_closed or self._is_backing_off) and self._can_fetch()

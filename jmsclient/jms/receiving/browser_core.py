@@ -12,7 +12,7 @@ import weakref
 from collections import deque
 from collections.abc import Iterator
 
-from jmsclient.destination import Queue, parse_destination
+from jmsclient.destination import Queue, display_name, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.receiving.consumer_factory import checked_kind, checked_owner, checked_selector
@@ -35,7 +35,7 @@ def open_browser(session: SessionCore, destination: str | Queue, selector: str |
     context = session.context
     target = context.destination_settings.resolve(parse_destination(destination))
     if not isinstance(target, Queue):
-        raise InvalidDestinationError(f"{target.address}: only queues can be browsed")
+        raise InvalidDestinationError(f"{display_name(target)}: only queues can be browsed")
     spec = ReceiverSpec(
         destination=checked_owner(session, target),
         selector=checked_selector(selector, context.capabilities),
@@ -65,7 +65,7 @@ class BrowserCore:
     def open_cursor(self) -> BrowserCursor:
         """Return a new cursor that starts at the head of the queue."""
         if self.closed:
-            raise IllegalStateError(f"the browser of {self.destination.address} is closed")
+            raise IllegalStateError(f"the browser of {display_name(self.destination)} is closed")
         return self._session.guard.run(lambda: self._background.call_shielded(self._open_cursor))
 
     def _open_cursor(self) -> BrowserCursor:
@@ -161,7 +161,9 @@ class BrowserCursor(Iterator[Message]):
         receiver.drain(self._session.request_deadline())
         lost = backend_receiver is None or receiver.present is not backend_receiver
         if lost and self._page.error is None:  # after a lost connection, an empty page does not mean the end of the queue
-            self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
+            self._page.closed(
+                ConnectionLostError(f"the connection was lost while browsing {display_name(self._browser.destination)}")
+            )
         if self._page.error is not None:
             raise self._page.error
         largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)

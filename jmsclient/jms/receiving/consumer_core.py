@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from jmsclient.clock import SystemWakeup, earlier
-from jmsclient.destination import ReadAheadClosePolicy
+from jmsclient.destination import ReadAheadClosePolicy, display_name
 from jmsclient.errors import CloseTimeout, IllegalStateError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.jms.core.closing import PER_CALL, POLL_INTERVAL, CloseLimit, Timeout, close_in_thread
@@ -257,7 +257,7 @@ class ConsumerCore:
         policy = self.destination.read_ahead_close_policy
         if self._close_in_listener == "raise" and policy is ReadAheadClosePolicy.DELIVER_ALL:
             raise IllegalStateError(
-                f"a listener cannot close its own consumer of {self.destination.address} while read-ahead messages "
+                f"a listener cannot close its own consumer of {display_name(self.destination)} while read-ahead messages "
                 "await delivery; close it from another thread, or with immediate=True"
             )
 
@@ -323,7 +323,7 @@ class ConsumerCore:
                 else:
                     reason = "a receive is still in progress"
                 raise CloseTimeout(
-                    f"closing the consumer of {self.destination.address}: {reason}; nothing is lost, close it again",
+                    f"closing the consumer of {display_name(self.destination)}: {reason}; nothing is lost, close it again",
                     left=remaining,
                     listener_running=running,
                 )
@@ -367,7 +367,8 @@ class ConsumerCore:
             emit(
                 "consumer",
                 "closed",
-                f"closed the consumer of {self.destination.address}: {report.delivered} delivered, {report.released} released, "
+                f"closed the consumer of {display_name(self.destination)}: {report.delivered} delivered, "
+                f"{report.released} released, "
                 f"{report.discarded} discarded",
                 level=logging.WARNING if report.discarded else logging.INFO,
                 destination=self.destination.address,

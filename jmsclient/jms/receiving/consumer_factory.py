@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, parse_destination
+from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.read_ahead import ReadAheadDecision, decide
@@ -69,7 +69,9 @@ def checked_kind(kind: SubscriptionKind, destination: Destination, capabilities:
     capabilities.check_destination(destination)
     for capability in _REQUIRED_CAPABILITIES[kind]:
         if not getattr(capabilities, capability):
-            raise UnsupportedFeatureError(f"{destination.address}: this broker does not support {capability.replace('_', ' ')}")
+            raise UnsupportedFeatureError(
+                f"{display_name(destination)}: this broker does not support {capability.replace('_', ' ')}"
+            )
     return kind
 
 
@@ -77,7 +79,7 @@ def checked_topic(topic: str | Topic) -> Topic:
     """Parse the topic of a subscription. Raises InvalidDestinationError for a queue, which includes a name without a scheme."""
     target = parse_destination(topic)
     if not isinstance(target, Topic):
-        raise InvalidDestinationError(f"{target.address}: a subscription needs a topic; write topic:///{target.name}")
+        raise InvalidDestinationError(f"{display_name(target)}: a subscription needs a topic; write topic:///{target.name}")
     return target
 
 
@@ -107,7 +109,7 @@ def checked_owner(session: SessionCore, destination: Destination) -> Destination
     """
     if isinstance(destination, TemporaryQueue | TemporaryTopic) and not destination.is_owned_by(session.context):
         raise InvalidDestinationError(
-            f"{destination.address}: this temporary destination belongs to another connection, or to a closed one"
+            f"{display_name(destination)}: this temporary destination belongs to another connection, or to a closed one"
         )
     return destination
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.core.session_resources import SessionResources
@@ -213,7 +213,11 @@ class ConsumerFeed:
             if self.closing:  # a waiting receive returns None (IF-27)
                 return False
             error = self.intake.closed_error
-            raise ConnectionLostError(f"the broker closed the consumer of {self.destination.address}") if error is None else error
+            raise (
+                ConnectionLostError(f"the broker closed the consumer of {display_name(self.destination)}")
+                if error is None
+                else error
+            )
         return not self.demand.quiesced or bool(self.queue)
 
     def mark_closing(self) -> None:
@@ -228,4 +232,4 @@ class ConsumerFeed:
 
     def closed_error(self) -> IllegalStateError:
         """Return the error for a call to a closed consumer."""
-        return self.session.guard.fork_error() or IllegalStateError(f"the consumer of {self.destination.address} is closed")
+        return self.session.guard.fork_error() or IllegalStateError(f"the consumer of {display_name(self.destination)} is closed")

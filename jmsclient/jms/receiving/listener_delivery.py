@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
+from jmsclient.destination import display_name
 from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.instrumentation import instruments
@@ -135,7 +136,7 @@ class ListenerDelivery:
         emit(
             "consumer",
             "listener_failed",
-            f"the listener of {feed.destination.address} raised {type(error).__name__}: {describe_error(error)}; "
+            f"the listener of {display_name(feed.destination)} raised {type(error).__name__}: {describe_error(error)}; "
             f"the message {outcome}",
             level=logging.ERROR if failure.is_new else logging.DEBUG,
             traceback_of=error if failure.with_traceback else None,

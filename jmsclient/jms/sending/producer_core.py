@@ -13,7 +13,7 @@ from itertools import chain, islice
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.waits import WaitSteps, as_steps
-from jmsclient.destination import Destination, Queue, parse_destination
+from jmsclient.destination import Destination, Queue, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.session_core import SessionCore
@@ -163,7 +163,8 @@ class ProducerCore:
         target = self._settings.resolve(parse_destination(destination))
         if self.destination is not None and target.address != self.destination.address:
             raise IllegalStateError(
-                f"this producer sends to {self.destination.address}; to send to {target.address}, create another producer"
+                f"this producer sends to {display_name(self.destination)}; to send to {display_name(target)}, "
+                f"create another producer"
             )
         return target
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import get_args
 from uuid import uuid4
 
-from jmsclient.destination import Destination, TemporaryQueue
+from jmsclient.destination import Destination, TemporaryQueue, display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -225,4 +225,4 @@ class ReplyQueue:
 
 def no_reply_error(destination: Destination, timeout: float) -> RequestTimeoutError:
     """Return the error for a request that has timed out."""
-    return RequestTimeoutError(f"no reply from {destination.address} within {timeout:g} s; the request may have been handled")
+    return RequestTimeoutError(f"no reply from {display_name(destination)} within {timeout:g} s; the request may have been handled")

@@ -8,7 +8,7 @@ from queue import Empty, SimpleQueue
 from threading import TIMEOUT_MAX
 from typing import Generic, TypeVar
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ResourceAllocationError
 
 S = TypeVar("S")
@@ -42,7 +42,7 @@ class SessionPool(Generic[S]):
                 self._permits.get(timeout=min(timeout, TIMEOUT_MAX))
             except Empty:
                 raise ResourceAllocationError(
-                    f"nothing was sent to {destination.address}: {self._max_sessions} other sends were still waiting for the "
+                    f"nothing was sent to {display_name(destination)}: {self._max_sessions} other sends were still waiting for the "
                     f"broker after {timeout:g} s; try again later"
                 ) from None
         session = None

@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol, cast
 
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
+from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, Sink, TransportSession
@@ -116,7 +117,7 @@ class ReconnectingReceiver(Receiver):
         The error is logged because a consumer with a listener makes no call that could raise it.
         """
         if self.is_renewable:
-            text = f"the consumer of {self.spec.destination.address} has ended: {error or 'the broker closed it'}"
+            text = f"the consumer of {display_name(self.spec.destination)} has ended: {error or 'the broker closed it'}"
             emit("connection", "receiver_refused", text, level=logging.ERROR)
         self.sink.closed(error)
 

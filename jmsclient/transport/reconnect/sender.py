@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, SendError, TransactionRolledBackError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Begun, Receipt, Sender, TransportSession
@@ -113,7 +113,9 @@ class ReconnectingSender(Sender):
         return (yield from as_steps(self._session.wait_for_replacement, opened[0], deadline))
 
     def _rollback_error(self, error: Exception) -> TransactionRolledBackError:
-        return TransactionRolledBackError(f"{self._destination.address}: {error}; the transaction was lost with its connection")
+        return TransactionRolledBackError(
+            f"{display_name(self._destination)}: {error}; the transaction was lost with its connection"
+        )
 
     def _reopen(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
         try:
@@ -127,7 +129,7 @@ class ReconnectingSender(Sender):
 
     def _unsent_error(self, messages: Sequence[PlainContent], error: Exception) -> SendError:
         ids = [message.message_id for message in messages if message.message_id is not None]
-        return SendError(f"{self._destination.address}: {error}; nothing was sent", unsent=ids)
+        return SendError(f"{display_name(self._destination)}: {error}; nothing was sent", unsent=ids)
 
     def close(self, deadline: float | None) -> None:
         opened, self._opened = self._opened, None

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jmsclient.concurrency.event_loops import ApplicationLoop
-from jmsclient.destination import Destination, Topic
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, InvalidSelectorError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.jms.settings.destinations import DestinationSettings
@@ -104,7 +104,7 @@ class Declaration:
         try:
             compile_selector(self.selector)
         except InvalidSelectorError as error:
-            raise InvalidSelectorError(f"trigger {self.name!r}: {error}") from None
+            raise InvalidSelectorError(f"trigger {display_name(self.name)!r}: {error}") from None
         check_choice("on_error", self.on_error, ("dead_letter", "redeliver", "acknowledge"))
         if self.in_doubt is not None:
             check_choice("in_doubt", self.in_doubt, ("park", "dead_letter", "acknowledge", "redeliver", "run"))
@@ -128,9 +128,9 @@ class Declaration:
                 "disappear while its handler still runs"
             )
         if self.history_unavailable == "resolver" and self.resolver is None:
-            raise ConfigurationError(f"trigger {self.name!r}: history_unavailable='resolver' needs a resolver=")
+            raise ConfigurationError(f"trigger {display_name(self.name)!r}: history_unavailable='resolver' needs a resolver=")
         if self.monitor is not None and self.on_retry_failure != "suspend":
-            raise ConfigurationError(f"trigger {self.name!r}: monitor= requires on_retry_failure='suspend'")
+            raise ConfigurationError(f"trigger {display_name(self.name)!r}: monitor= requires on_retry_failure='suspend'")
         self._check_timing()
         self._check_functions()
         self._check_order()
@@ -141,7 +141,7 @@ class Declaration:
         self._check_topic()
         if self.policy == "park" and not self.durable:
             raise ConfigurationError(
-                f"trigger {self.name!r}: in_doubt='park' keeps a full copy in the history, which must be durable; "
+                f"trigger {display_name(self.name)!r}: in_doubt='park' keeps a full copy in the history, which must be durable; "
                 "use history='sqlite:FILE' or 'redis://…', or in_doubt='dead_letter'"
             )
 
@@ -150,7 +150,7 @@ class Declaration:
         check_seconds("batch_wait", self.batch_wait)
         if self.batch_wait and (self.batch == 1 or self.batch_wait == math.inf):
             raise ConfigurationError(
-                f"trigger {self.name!r}: batch_wait={self.batch_wait:g} must be finite and needs batch= above 1"
+                f"trigger {display_name(self.name)!r}: batch_wait={self.batch_wait:g} must be finite and needs batch= above 1"
             )
         if self.rate_limit is not None:
             parse_rate(self.rate_limit)
@@ -160,11 +160,14 @@ class Declaration:
         if self.id_from is not None:
             key_function("id_from", self.id_from)
             if self.history is None and self.resolver is None:
-                raise ConfigurationError(f"trigger {self.name!r}: id_from= detects no duplicates without a history; set history=")
+                raise ConfigurationError(
+                    f"trigger {display_name(self.name)!r}: id_from= detects no duplicates without a history; set history="
+                )
         for middleware in self.middleware:
             if is_async_hook(middleware.around_handler) and not is_async(self.function):
                 raise ConfigurationError(
-                    f"trigger {self.name!r}: middleware {type(middleware).__name__} is async, but the handler is not; "
+                    f"trigger {display_name(self.name)!r}: middleware {type(middleware).__name__} is async, "
+                    f"but the handler is not; "
                     "write it with @contextmanager, or add it only to async triggers"
                 )
         if self.resolver is not None:
@@ -181,7 +184,7 @@ class Declaration:
         order_by = self.order_by
         if order_by is None or order_by is False:
             return
-        subject = f"trigger {self.name!r}: order_by={order_by!r}"
+        subject = f"trigger {display_name(self.name)!r}: order_by={order_by!r}"
         if callable(order_by) or is_expression(order_by):
             key_function("order_by", order_by)
         elif order_by is not True and (not isinstance(order_by, str) or not order_by or _HEADER.match(order_by)):
@@ -204,7 +207,7 @@ class Declaration:
     def _check_outbox(self) -> None:
         if not self.outbox:
             return
-        subject = f"trigger {self.name!r}: outbox=True"
+        subject = f"trigger {display_name(self.name)!r}: outbox=True"
         if self.history is None or self.history.outbox is None:
             raise ConfigurationError(f"{subject} needs a history that can store messages, such as history='sqlite:FILE'")
         if self.transacted:
@@ -218,16 +221,19 @@ class Declaration:
             return
         if not self.durable:
             raise ConfigurationError(
-                f"trigger {self.name!r}: a join of kind {self.join.kind!r} keeps messages in the history, which must be durable; "
+                f"trigger {display_name(self.name)!r}: a join of kind {self.join.kind!r} keeps messages in the history, "
+                f"which must be durable; "
                 "use history='sqlite:FILE' or 'redis://…'"
             )
         if self.transacted or self.batch > 1:
-            raise ConfigurationError(f"trigger {self.name!r}: a join of kind {self.join.kind!r} cannot be transacted or a batch")
+            raise ConfigurationError(
+                f"trigger {display_name(self.name)!r}: a join of kind {self.join.kind!r} cannot be transacted or a batch"
+            )
 
     def _check_subscription(self) -> None:
         if self.subscription is None:
             return
-        subject = f"trigger {self.name!r}: subscription={self.subscription!r}"
+        subject = f"trigger {display_name(self.name)!r}: subscription={self.subscription!r}"
         if not isinstance(self.subscription, str) or not _SUBSCRIPTION_NAME.fullmatch(self.subscription):
             raise ConfigurationError(f"{subject}: expected a name of up to 100 letters, digits, '.', '-' and '_'")
         if not any(isinstance(source, Topic) or source.offset is not None for source in self.destinations):
@@ -243,7 +249,7 @@ class Declaration:
         has_topic = any(isinstance(source, Topic) for source in self.destinations)
         if self.transacted and self.concurrency > 1 and has_topic and self.subscription is None:
             raise ConfigurationError(
-                f"trigger {self.name!r}: transacted with concurrency={self.concurrency} on a topic would run each "
+                f"trigger {display_name(self.name)!r}: transacted with concurrency={self.concurrency} on a topic would run each "
                 "message once per handler; use concurrency=1, subscription=, or a queue"
             )
 
@@ -254,14 +260,19 @@ class Declaration:
         style = transaction_style(self.function)
         if self.history is None or not self.history.transactional:
             problem = "its handler takes a HistoryTransaction, which requires history=SqlHistory(…)"
-            raise ConfigurationError(f"trigger {self.name!r}: {problem if style == 'plain' else STYLE_REQUIREMENTS[style]}")
+            raise ConfigurationError(
+                f"trigger {display_name(self.name)!r}: {problem if style == 'plain' else STYLE_REQUIREMENTS[style]}"
+            )
         if self.transacted:
-            raise ConfigurationError(f"trigger {self.name!r}: a HistoryTransaction cannot be combined with transacted")
+            raise ConfigurationError(
+                f"trigger {display_name(self.name)!r}: a HistoryTransaction cannot be combined with transacted"
+            )
         if style not in self.history.transaction_styles:
-            raise ConfigurationError(f"trigger {self.name!r}: {STYLE_REQUIREMENTS[style]}")
+            raise ConfigurationError(f"trigger {display_name(self.name)!r}: {STYLE_REQUIREMENTS[style]}")
         if self.batch > 1 and not self.history.batch_transactions:
             raise ConfigurationError(
-                f"trigger {self.name!r}: {type(self.history).__name__} cannot complete a batch in one HistoryTransaction; "
+                f"trigger {display_name(self.name)!r}: {type(self.history).__name__} cannot complete a batch in one "
+                f"HistoryTransaction; "
                 "use batch=1, or an SqlHistory"
             )
 

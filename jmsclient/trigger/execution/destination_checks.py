@@ -6,7 +6,7 @@ import logging
 from contextlib import suppress
 
 from jmsclient.clock import Clock
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Transport
@@ -31,7 +31,8 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
         transport.check_destination(destination, deadline)
     except ConfigurationError as error:
         text = (
-            f"trigger {name!r}: failed messages cannot be copied to its error destination {destination.address}. "
+            f"trigger {display_name(name)!r}: failed messages cannot be copied to its error destination "
+            f"{display_name(destination)}. "
             f"Create it and allow this user to send to it, or set error_destination. {error}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
@@ -42,7 +43,8 @@ def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
     # The trigger dead-letters a message only on delivery number `max_deliveries + 1`.
     if limit is not None and limit <= max_deliveries:
         text = (
-            f"trigger {name!r}: the provider removes a message from {address} after {limit} deliveries (BOTHRESH on IBM MQ), "
+            f"trigger {display_name(name)!r}: the provider removes a message from {display_name(address)} after {limit} deliveries "
+            f"(BOTHRESH on IBM MQ), "
             f"before max_deliveries={max_deliveries} applies; set that limit to 0 or above {max_deliveries}, "
             "or lower max_deliveries"
         )

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from jmsclient.destination import display_name
 from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.jms.sending.outgoing import with_overrides
@@ -113,7 +114,10 @@ class MiddlewareChain:
             record.overrule(result)
         elif record.state in (COMMITTED, RECORDED):
             name, kind = self._declaration.name, type(result).__name__
-            text = f"trigger {name!r}: middleware failed after the commit, so the message stays completed: {describe_error(result)}"
+            text = (
+                f"trigger {display_name(name)!r}: middleware failed after the commit, so the message stays completed: "
+                f"{describe_error(result)}"
+            )
             emit("trigger", "middleware_failed", text, level=logging.ERROR, exception=result, trigger=name, error_type=kind)
         else:
             record.fail(result)

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import MessageIds, build_content
@@ -71,9 +71,9 @@ class PooledSession:
         try:
             self._session.commit(self._clock.deadline(SEND_TIMEOUT))
         except (TransactionRolledBackError, ConnectionLostError) as error:
-            raise SendError(f"{destination.address}: {error}", unsent=ids) from error
+            raise SendError(f"{display_name(destination)}: {error}", unsent=ids) from error
         except JmsClientError as error:
-            raise SendError(f"{destination.address}: {error}", in_doubt=ids) from error
+            raise SendError(f"{display_name(destination)}: {error}", in_doubt=ids) from error
 
     def _roll_back(self) -> None:
         if self._uncommitted:
@@ -268,5 +268,5 @@ def _send_in_transaction(senders: SenderCache, destination: Destination, content
         senders.send(destination, contents)
     except JmsClientError as error:
         if is_outage(error):
-            raise TransactionRolledBackError(f"to {destination.address}: {error}") from error
+            raise TransactionRolledBackError(f"to {display_name(destination)}: {error}") from error
         raise

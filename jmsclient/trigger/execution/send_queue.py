@@ -16,7 +16,7 @@ from enum import Enum, auto
 
 from jmsclient.clock import Clock, SystemWakeup, Wakeup
 from jmsclient.concurrency.backoff import next_delay
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
@@ -193,7 +193,10 @@ class SendQueue:
 
     def warn_of_delay(self, destination: Destination, error: BaseException | None) -> None:
         address = destination.address
-        text = f"trigger {self._trigger!r} cannot send to {address} ({error}); it keeps the messages and retries"
+        text = (
+            f"trigger {display_name(self._trigger)!r} cannot send to {display_name(address)} ({error}); "
+            f"it keeps the messages and retries"
+        )
         emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
 
     # -- methods that require the lock ------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
+from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
@@ -50,7 +51,9 @@ class SendWatch:
         """Track one send attempt for the duration of the block."""
         with self._lock:
             self._expire()
-            wait = self._waits.get(address) or _Wait(Standstill(self._clock, f"the broker has not confirmed a send to {address}"))
+            wait = self._waits.get(address) or _Wait(
+                Standstill(self._clock, f"the broker has not confirmed a send to {display_name(address)}")
+            )
             self._waits[address], wait.expires = wait, math.inf
         try:
             yield
@@ -63,13 +66,16 @@ class SendWatch:
         self._end(address)
 
     def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
-        wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + STANDSTILL_TTL
+        wait.standstill.cause, wait.expires = (
+            f"cannot send to {display_name(address)}: {error}",
+            self._clock.monotonic() + STANDSTILL_TTL,
+        )
         unconfirmed = isinstance(error, SendError) and error.in_doubt and not isinstance(error.__cause__, ConnectionLostError)
         # Log only unconfirmed sends here. The send queue logs refusals, and the transport logs a lost connection.
         if unconfirmed and not wait.logged:
             wait.logged = True
             text = (
-                f"trigger {self._trigger!r}: the broker does not confirm sends to {address} ({error}); "
+                f"trigger {display_name(self._trigger)!r}: the broker does not confirm sends to {display_name(address)} ({error}); "
                 "check that its storage works, and that a replicated queue has a majority of its nodes"
             )
             emit("trigger", "send_unconfirmed", text, level=logging.ERROR, trigger=self._trigger, destination=address)

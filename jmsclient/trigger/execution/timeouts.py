@@ -20,6 +20,7 @@ from types import FunctionType, TracebackType
 from typing import Any
 
 from jmsclient.clock import Clock
+from jmsclient.destination import display_name
 from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.system.fork import await_contained
@@ -188,7 +189,10 @@ class HandlerTimeout:
 
     def _report_late_return(self, thread: CallThread) -> None:
         for item in self._stuck.abandoned.pop(thread):
-            text = f"trigger {self._trigger!r}: the handler of message {item.id} ended after its timeout; its sends are dropped"
+            text = (
+                f"trigger {display_name(self._trigger)!r}: the handler of message {item.id} ended after its timeout; "
+                f"its sends are dropped"
+            )
             emit("trigger", "handler_ended_late", text, level=logging.WARNING, trigger=self._trigger, id=item.id)
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
+from jmsclient.destination import display_name
 from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatError, describe_error
 from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
@@ -273,7 +274,10 @@ class ClaimBatcher:
             self._warned_no_id = True
             name = self._declaration.name
             treatment = "refused" if self._declaration.options.strict else "run without duplicate detection"
-            text = f"trigger {name!r}: a message has neither a uuid property nor a message id; such messages are {treatment}"
+            text = (
+                f"trigger {display_name(name)!r}: a message has neither a uuid property nor a message id; "
+                f"such messages are {treatment}"
+            )
             emit("trigger", "no_id", text, level=logging.WARNING, trigger=name)
 
 

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import count
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome
 from jmsclient.trigger.state.context import TriggerContext
@@ -160,7 +161,7 @@ class DeferredMessages:
         lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
         lease_hint = "" if lease_left is None else f"; if that worker dies, its lease ends in {lease_left:.0f} s"
         text = (
-            f"trigger {name!r} keeps its order: {others} wait for message {message_id}, "
+            f"trigger {display_name(name)!r} keeps its order: {others} wait for message {message_id}, "
             f"which {description} in {seconds:.3g} s{lease_hint}"
         )
         ordering_hint = "; ordered=False lets them pass" if order_key is None else ""
@@ -226,7 +227,7 @@ class DeferredMessages:
         for arrival in overdue:
             in_flight.queue_settlement(arrival, RELEASE, head=True)
         text = (
-            f"trigger {name!r}: released {len(overdue)} waiting messages after half of the broker's time limit for "
+            f"trigger {display_name(name)!r}: released {len(overdue)} waiting messages after half of the broker's time limit for "
             "unacknowledged messages"
         )
         emit(

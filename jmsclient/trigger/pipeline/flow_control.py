@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
+from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.prefetch.buffer import Buffer
 from jmsclient.prefetch.overdue import OverdueReleaser
@@ -81,7 +82,7 @@ class FlowControl:
         self._capabilities = capabilities
         self._idle_timeout = idle_timeout
         self._overdue = OverdueReleaser(
-            intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {name!r}", fields={"trigger": name}
+            intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {display_name(name)!r}", fields={"trigger": name}
         )
         self._pacer = PrefetchPacer(
             context.declaration, intake.buffer, read_ahead=intake.take_on_arrival, rate_limiter=context.rate_limiter

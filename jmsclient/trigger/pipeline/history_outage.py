@@ -15,6 +15,7 @@ import logging
 
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.destination import display_name
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.failures import causes, is_write_outage
@@ -187,4 +188,4 @@ class HistoryOutage:
 
     def _emit(self, name: str, text: str, level: int) -> None:
         trigger = self._declaration.name
-        emit("trigger", name, f"trigger {trigger!r}: {text}", level=level, trigger=trigger, policy=self._policy)
+        emit("trigger", name, f"trigger {display_name(trigger)!r}: {text}", level=level, trigger=trigger, policy=self._policy)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
@@ -96,5 +97,5 @@ class KeyOrder:
         message_id = keyless_arrival.content.message_id
         error = getattr(keyless_arrival, "order_key_error", None)
         missing_key_text = f"property {order_by!r}" if error is None else f"key ({error})"
-        text = f"trigger {name!r}: message {message_id} has no {missing_key_text}; such messages run unordered"
+        text = f"trigger {display_name(name)!r}: message {message_id} has no {missing_key_text}; such messages run unordered"
         emit("trigger", "no_order_key", text, level=logging.WARNING, trigger=name, message_id=message_id, order_by=order_by)

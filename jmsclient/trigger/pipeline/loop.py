@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from jmsclient.concurrency.standstill import Standstill
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, is_event_enabled
 from jmsclient.prefetch.intake import Intake
@@ -402,7 +402,7 @@ class Pipeline:
     def _record_failure(self, error: BaseException) -> None:
         self.error = error
         name = self.declaration.name
-        text = f"trigger {name!r} stopped: {type(error).__name__}: {error}"
+        text = f"trigger {display_name(name)!r} stopped: {type(error).__name__}: {error}"
         emit("trigger", "pipeline_failed", text, level=logging.ERROR, exception=error, trigger=name)
 
     def _finish(self) -> None:

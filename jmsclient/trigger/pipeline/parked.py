@@ -13,6 +13,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from jmsclient.destination import display_name
 from jmsclient.errors import HistoryUnavailableError, MessageFormatError
 from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
@@ -134,7 +135,7 @@ class DecidedCopies(Receiver):
             content = SetContent(parked.id, parked.envelope) if is_set else decode(parked.envelope)
         except MessageFormatError as error:  # the key stays in `_active`, so the error is logged only once
             name = self._declaration.name
-            text = f"trigger {name!r}: the parked copy of {parked.id!r} cannot be read: {error}"
+            text = f"trigger {display_name(name)!r}: the parked copy of {parked.id!r} cannot be read: {error}"
             emit("trigger", "parked_unreadable", text, level=logging.ERROR, trigger=name, id=parked.id)
             return None
         persistent = content.header("persistent") is not False

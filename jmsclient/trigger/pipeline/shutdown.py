@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT
-from jmsclient.destination import ReadAheadClosePolicy
+from jmsclient.destination import ReadAheadClosePolicy, display_name
 from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit, emit_messages
 from jmsclient.transport.capabilities import Capabilities
@@ -270,10 +270,10 @@ class Shutdown:
                 self._intake.settle(unstarted, RELEASE)
             if taken:
                 address = self._declaration.destination.address
-                text = f"of {address} discarded (read ahead, and not handled when the worker stopped)"
+                text = f"of {display_name(address)} discarded (read ahead, and not handled when the worker stopped)"
                 emit_messages("trigger", "discarded", text, [arrival.content.message_id for arrival in taken], destination=address)
         except JmsClientError as error:
-            emit("trigger", "give_back_failed", f"trigger {self._declaration.name!r}: {error}", level=logging.ERROR)
+            emit("trigger", "give_back_failed", f"trigger {display_name(self._declaration.name)!r}: {error}", level=logging.ERROR)
 
     # -- the grace period -------------------------------------------------------------------------------------------
 
@@ -333,6 +333,7 @@ class Shutdown:
         if not self._has_default_grace and seconds is not None:
             hint = f"any left after {seconds:.0f} s are dropped"
         text = (
-            f"trigger {name!r} is stopping, but first handles {count} read-ahead messages that the broker cannot redeliver; {hint}"
+            f"trigger {display_name(name)!r} is stopping, but first handles {count} read-ahead messages that the "
+            f"broker cannot redeliver; {hint}"
         )
         emit("trigger", "taken_left", text, level=logging.WARNING, trigger=name, count=count)

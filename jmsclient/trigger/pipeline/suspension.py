@@ -17,6 +17,7 @@ from collections.abc import Callable
 
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.daemon import call_on_daemon
+from jmsclient.destination import display_name
 from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.system.fork import call_contained
@@ -73,7 +74,7 @@ class Suspension:
             emit(
                 "trigger",
                 "suspended",
-                f"trigger {self._name!r} is suspended: {text}",
+                f"trigger {display_name(self._name)!r} is suspended: {text}",
                 level=logging.WARNING,
                 trigger=self._name,
                 reason=reason,
@@ -111,7 +112,14 @@ class Suspension:
             return
         self._reasons.remove(reason)
         if self.lane_group.suspended.end(reason, self):
-            emit("trigger", "resumed", f"trigger {self._name!r} resumes: {text}", trigger=self._name, reason=reason, actor=actor)
+            emit(
+                "trigger",
+                "resumed",
+                f"trigger {display_name(self._name)!r} resumes: {text}",
+                trigger=self._name,
+                reason=reason,
+                actor=actor,
+            )
         if not self._reasons and not self._in_flight.stopping:
             self._intake.start()
 
@@ -191,7 +199,7 @@ class MonitorPoller:
         emit(
             "trigger",
             "monitor_failed",
-            f"trigger {self._name!r}: its monitor failed: {type(error).__name__}: {describe_error(error)}",
+            f"trigger {display_name(self._name)!r}: its monitor failed: {type(error).__name__}: {describe_error(error)}",
             level=logging.WARNING,
             trigger=self._name,
         )

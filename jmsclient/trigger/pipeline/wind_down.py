@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.suspension import Suspension
@@ -87,7 +88,9 @@ class WindDown:
                 f"a grace period of {grace:g} s does not cover a prefetch of {prefetch} at {seconds:g} s per call and {capacity} "
                 "at a time; raise grace or lower prefetch"
             )
-        text = f"trigger {name!r} releases {count} unprocessed messages, which this broker counts as a delivery: {cause}"
+        text = (
+            f"trigger {display_name(name)!r} releases {count} unprocessed messages, which this broker counts as a delivery: {cause}"
+        )
         emit(
             "trigger",
             "release_counted",

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from jmsclient.concurrency.backoff import next_delay
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -433,7 +433,8 @@ class Disposal:
             alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
         qualifier = "some " if _is_invalid_message(refusal) else ""
         text = (
-            f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refusal}): "
+            f"trigger {display_name(name)!r}: {qualifier}failed messages cannot be copied to "
+            f"{display_name(destination)} ({refusal}): "
             f"they are {alternative}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
@@ -441,7 +442,12 @@ class Disposal:
     def _report_dead_letter(self, item: WorkItem, reason: str, address: str) -> None:
         self._counters.dead_lettered += 1
         self._emit(
-            "dead_lettered", item, logging.INFO, f"is dead-lettered ({reason}) to {address}", reason=reason, destination=address
+            "dead_lettered",
+            item,
+            logging.INFO,
+            f"is dead-lettered ({reason}) to {display_name(address)}",
+            reason=reason,
+            destination=address,
         )
 
 

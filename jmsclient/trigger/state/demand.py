@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.prefetch.intake import Intake
@@ -45,4 +46,4 @@ class Demand:
         try:
             end_demand(self._clock.monotonic() + DRAIN_TIMEOUT)
         except JmsClientError as error:
-            emit("trigger", "drain_failed", f"trigger {self._trigger!r}: {error}", level=logging.WARNING)
+            emit("trigger", "drain_failed", f"trigger {display_name(self._trigger)!r}: {error}", level=logging.WARNING)

@@ -13,6 +13,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
+from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit, is_event_enabled
 from jmsclient.history.contract import DocumentHistory
@@ -410,7 +411,7 @@ class InFlight:
             emit(
                 "trigger",
                 name,
-                f"trigger {self._context.declaration.name!r}: message {item.id or item.message.message_id} {text}",
+                f"trigger {display_name(self._context.declaration.name)!r}: message {item.id or item.message.message_id} {text}",
                 level=level,
                 trigger=self._context.declaration.name,
                 message_id=item.message.message_id,

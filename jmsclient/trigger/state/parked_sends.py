@@ -13,7 +13,7 @@ import struct
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.destination import parse_destination
+from jmsclient.destination import display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Decide, Entry, State
@@ -92,7 +92,7 @@ def send_again(history: DocumentHistory, parked: ParkedMessage, by: str) -> None
     check_can_send_again(parked)
     command = Decide(trigger=parked.trigger, id=parked.id, source=parked.source, token="", decision=SEND_AGAIN, by=by)
     if not history.exchange([command])[0].done:
-        raise IllegalStateError(f"message {parked.id!r} of trigger {parked.trigger!r} is no longer In Doubt")
+        raise IllegalStateError(f"message {parked.id!r} of trigger {display_name(parked.trigger)!r} is no longer In Doubt")
 
 
 def _restore_message(uri: str, envelope: bytes) -> Outgoing:

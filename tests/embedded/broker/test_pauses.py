@@ -41,7 +41,7 @@ def test_repeated_pause_is_logged_once(client: Client, caplog: pytest.LogCapture
     getattr(client.admin, f"pause_{which.value}")("q")
     getattr(client.admin, f"pause_{which.value}")("q")
     wait_until(lambda: len(caplog.records) >= 1)
-    assert [record.getMessage() for record in caplog.records] == [f"{which.value} paused on queue:///q"]
+    assert [record.getMessage() for record in caplog.records] == [f"{which.value} paused on q"]
 
 
 def test_destination_and_broker_pauses_are_independent(client: Client) -> None:

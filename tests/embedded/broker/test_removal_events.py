@@ -60,11 +60,11 @@ def recreate_subscription(client: Client, clock: ManualClock) -> None:
 @pytest.mark.parametrize(
     ("lose", "name", "words"),
     [
-        (expire, "messages_expired", "2 messages of queue:///q expired: "),
+        (expire, "messages_expired", "2 messages of q expired: "),
         (fail_too_often, "messages_discarded", "discarded (redelivery limit reached: no stock; it has no error destination): "),
         (dead_letter, "messages_dead_lettered", "moved to 'DLQ' (redelivery limit reached): "),
-        (drain, "messages_deleted", "of queue:///q deleted by management: "),
-        (delete_queue, "messages_deleted", "of queue:///q deleted with their queue or subscription: "),
+        (drain, "messages_deleted", "of q deleted by management: "),
+        (delete_queue, "messages_deleted", "of q deleted with their queue or subscription: "),
         (unsubscribe, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
         (recreate_subscription, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
     ],

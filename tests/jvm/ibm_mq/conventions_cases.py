@@ -140,7 +140,7 @@ def test_unusable_error_destination_is_reported_at_startup(manager, switch, reas
     assert startup_warnings("error_destination_refused") == []
     getattr(manager, switch).add("DLQ")
     (text,) = startup_warnings("error_destination_refused")
-    assert "queue:///DLQ" in text
+    assert "DLQ" in text
     assert reason in text
     assert startup_warnings("error_destination_refused", error_destination="FAILED") == []
 

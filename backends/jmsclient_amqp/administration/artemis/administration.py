@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from jmsclient.destination import Destination, Queue, Topic, parse_destination
+from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.administration import (
@@ -142,7 +142,7 @@ class ArtemisAdministration(PartialAdministration):
         operation = "pause" if paused else "resume"
         self._control.call(_pausable_resource(parsed), operation)
         if self._is_paused(parsed) is not paused:
-            raise IllegalStateError(f"{operation} {parsed.address}: Artemis reported success, but the state did not change")
+            raise IllegalStateError(f"{operation} {display_name(parsed)}: Artemis reported success, but the state did not change")
         return True
 
     # -- changing messages ------------------------------------------------------------------------------------------
@@ -159,13 +159,14 @@ class ArtemisAdministration(PartialAdministration):
         (target_queue,) = self._queues.queues_of(checked_target(source, target))
         if target_queue.attributes.get("purgeOnNoConsumers") == "true" or target_queue.attributes.get("enabled") == "false":
             raise IllegalStateError(
-                f"move: {target_queue.destination.address} is disabled or purges itself without consumers, so Artemis may "
+                f"move: {display_name(target_queue.destination)} is disabled or purges itself without consumers, so Artemis may "
                 "discard the moved messages; choose another queue"
             )
         settings = self._control.call_json(BROKER, "getAddressSettingsAsJSON", target_queue.attributes["address"])
         if settings.get("addressFullMessagePolicy") == "DROP":
             raise IllegalStateError(
-                f"move: {target_queue.destination.address} discards messages when full, and Artemis would count them as moved; "
+                f"move: {display_name(target_queue.destination)} discards messages when full, "
+                f"and Artemis would count them as moved; "
                 "first set its addressFullMessagePolicy to a value other than DROP"
             )
         return self._remove("move", source, selector, checked_ids(message_ids), "moveMessages", target_queue.name)
@@ -193,7 +194,7 @@ class ArtemisAdministration(PartialAdministration):
         """Run a move or delete operation on the selected messages that no consumer holds, and report its actual effect."""
         queues, selection = self._queues.queues_of(source), compile_selector(selector)
         if not self._is_paused(source):
-            raise IllegalStateError(f"{action}: consumption of {source.address} is not paused; call pause_consumption first")
+            raise IllegalStateError(f"{action}: consumption of {display_name(source)} is not paused; call pause_consumption first")
         collector = ResultCollector(message_ids, has_selector=selection is not None)
         for queue in queues:
             ids_before = self._removable_ids(queue, selection, collector)
@@ -272,7 +273,7 @@ class ArtemisAdministration(PartialAdministration):
         dead_letter_queue = settings["error_destination"]
         if dead_letter_queue is None:
             raise UnsupportedFeatureError(
-                f"{destination.address}: error_destination=None is not supported, because Artemis would fall back to its "
+                f"{display_name(destination)}: error_destination=None is not supported, because Artemis would fall back to its "
                 "default address settings"
             )
         current = self._control.call_json(BROKER, "getAddressSettingsAsJSON", destination.name)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
 from jmsclient.transport.administration import MessageHolder, MessageInfo, oldest_first
@@ -88,7 +88,7 @@ class ArtemisQueues:
         if not isinstance(destination, Topic):
             entries = self._control.list_all("listQueues", "name", destination.name.rpartition("::")[2])
             if not entries:
-                raise InvalidDestinationError(f"there is no queue {destination.address}")
+                raise InvalidDestinationError(f"there is no queue {display_name(destination)}")
             return [ListedQueue(destination, entries[0])]
         entries = [
             entry
@@ -96,7 +96,7 @@ class ArtemisQueues:
             if entry["routingType"] == "MULTICAST"
         ]
         if not entries and not self._control.list_all("listAddresses", "name", destination.name):
-            raise InvalidDestinationError(f"there is no topic {destination.address}")
+            raise InvalidDestinationError(f"there is no topic {display_name(destination)}")
         return [ListedQueue(destination, entry) for entry in entries]
 
     def durable_subscriptions(self) -> list[ListedQueue]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import Content
 from jmsclient.selector import compile_selector
@@ -38,9 +38,11 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
 
 def _check_stored(destination: Destination, queues: Sequence[Mapping[str, Any]], messages: Sequence[Content]) -> None:
     if any(queue.get("purgeOnNoConsumers") == "true" or queue.get("enabled") == "false" for queue in queues):
-        raise NotAQueueError(f"{destination.address} is disabled or purges itself without consumers, so it may discard a message")
+        raise NotAQueueError(
+            f"{display_name(destination)} is disabled or purges itself without consumers, so it may discard a message"
+        )
     if not all(any(_matches(queue.get("filter"), message) for queue in queues) for message in messages):
-        raise NotAQueueError(f"{destination.address} has a filter that may discard the message")
+        raise NotAQueueError(f"{display_name(destination)} has a filter that may discard the message")
 
 
 def _matches(queue_filter: str | None, message: Content) -> bool:

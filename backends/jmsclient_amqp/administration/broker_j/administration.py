@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from jmsclient.destination import Destination, Queue, Topic, parse_destination
+from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
 from jmsclient.transport.administration import (
@@ -98,7 +98,7 @@ class BrokerJAdministration(PartialAdministration):
         parsed = parse_destination(destination)
         if isinstance(parsed, Topic):
             raise UnsupportedFeatureError(
-                f"{parsed.address}: Broker-J does not list a topic's subscriptions; each is a queue, see destinations()"
+                f"{display_name(parsed)}: Broker-J does not list a topic's subscriptions; each is a queue, see destinations()"
             )
         self._control.call_queue(parsed.name, "READ")
         return parsed.name
@@ -280,7 +280,7 @@ class BrokerJAdministration(PartialAdministration):
             self._control.request("DELETE", type=EXCHANGE, index="object-path", key=parsed.name)
             return
         if self._control.statistic(parsed.name, "consumerCount"):
-            raise IllegalStateError(f"delete_destination: {parsed.address} has consumers; close them first")
+            raise IllegalStateError(f"delete_destination: {display_name(parsed)} has consumers; close them first")
         # Clear the queue before deleting it, because Broker-J dead-letters the messages of a deleted queue. Clearing does not
         # prevent that for delayed messages.
         self._control.call_queue(parsed.name, "clearQueue")

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final, Literal
 from urllib.parse import quote, unquote
 
-from jmsclient.destination import Destination, Queue, Topic
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import ReceiverSpec
@@ -137,7 +137,7 @@ class DeclaredQueues:
             return  # the queue is missing, so the consumer's attach has already failed and reported that
         self._bind(name, destination, None)
         if isinstance(destination, Topic) and not self._bindings.find(Binding(TOPIC_EXCHANGE, destination.name, name), None):
-            raise IllegalStateError(f"queue {name!r} is subscribed to another topic than {destination.address}")
+            raise IllegalStateError(f"queue {name!r} is subscribed to another topic than {display_name(destination)}")
         if queue.get("type") == "stream" and assumed.type is None and destination.offset is None:
             raise IllegalStateError(f"queue {name!r} is a stream, so released messages are skipped; give it an offset")
 
