@@ -1,6 +1,6 @@
 """Test tools: the `jms` fixture, a test broker, a manual clock and a scripted backend. Read `fixture/jms.py` first.
 
-Only `jmsclient.testing.conformance` imports pytest.
+Only the packages `conformance` and `history_conformance` import pytest.
 """
 
 from jmsclient.testing.broker import TestBroker

@@ -30,6 +30,7 @@ SUBMODULES = """
     exporters.prometheus exporters.scraping exporters.tracing history history.entries history.sql_tables message options outbox
     selector testing testing.conformance transport.administration transport.capabilities transport.contract transport.openings
     transport.probe transport.registry trigger.delivery trigger.running waits worker worker.shutdown
+    testing.history_conformance
 """
 MODULES = [
     "jmsclient",

@@ -1,6 +1,7 @@
 """The Django app and its example. Django runs only in child processes, because its settings are global."""
 
 import http.client
+import os
 import re
 import sqlite3
 import subprocess
@@ -9,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psycopg
 import pytest
@@ -17,6 +19,8 @@ from jmsclient import connect
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.launching import die_with_parent, free_port
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.history import mariadb, mysql_url  # noqa: F401
+from tests.support.servers.mariadb import DRIVER, execute, new_database
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.waiting import wait_until
 
@@ -40,6 +44,22 @@ def postgresql(monkeypatch):
         monkeypatch.setenv(name, value)
     yield server
     server.stop()
+
+
+@pytest.fixture
+def mysql(mysql_url, monkeypatch, tmp_path):  # noqa: F811
+    """Make the example's settings use a new MySQL database, and yield its URL."""
+    with new_database(mysql_url) as url:
+        parts = urlsplit(url)
+        login = {"HOST": parts.hostname, "PORT": parts.port, "USER": parts.username, "PASSWORD": parts.password or ""}
+        database = {"ENGINE": "django.db.backends.mysql", "NAME": parts.path[1:], "CONN_MAX_AGE": 600, **login}
+        driver = ""
+        if DRIVER == "pymysql":
+            driver, database["OPTIONS"] = "import pymysql\npymysql.install_as_MySQLdb()\n", {"ssl_disabled": True}
+        Path("on_mysql.py").write_text(f"{driver}from shop.settings import *\nDATABASES = {{'default': {database!r}}}\n")
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+        monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "on_mysql")
+        yield url
 
 
 @pytest.fixture
@@ -79,7 +99,7 @@ class Service:
         assert self.process.wait(60) == 0, self._log.read_text()
 
 
-@pytest.mark.parametrize("database", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
+@pytest.mark.parametrize("database", ["sqlite", *[pytest.param(name, marks=pytest.mark.real) for name in ("postgresql", "mysql")]])
 def test_django_cases_and_example_tests_pass(request, database):
     request.getfixturevalue(database)
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
@@ -102,6 +122,18 @@ def test_manage_py_migrates_and_runs_worker_processes():
         worker.stop()
         run(*MANAGE, "migrate", "jmsclient", "zero")
         assert database.execute("SELECT name FROM sqlite_master WHERE name LIKE 'jmsclient%'").fetchall() == []
+
+
+@pytest.mark.real
+def test_project_that_an_older_release_migrated_on_mysql_gets_the_tables(mysql):
+    run(*MANAGE, "migrate", "jmsclient", "0002", "--fake")
+    run(*MANAGE, "migrate")
+    run(*MANAGE, "jmsclient", "send", "orders", '{"id": 1, "cents": 5}')
+    with Service("worker", "jmsclient", "run") as worker:
+        wait_until(lambda: execute(mysql, "SELECT order_id, cents FROM shop_invoice") == [(1, 5)] or time.sleep(0.1))
+        worker.stop()
+    run(*MANAGE, "migrate", "jmsclient", "zero")
+    assert execute(mysql, "SHOW TABLES LIKE 'jmsclient%'") == []
 
 
 def test_writes_outside_the_transaction_are_logged_once():

@@ -70,3 +70,23 @@ def test_urls_are_shown_without_secrets() -> None:
     assert without_secrets("redis://u:p@h:1/0?password=x") == "redis://***@h:1/0"
     assert without_secrets("redis://u:p@ss@h") == "redis://***@h"
     assert without_secrets("sqlite:a@b.db") == "sqlite:a@b.db"
+
+
+@pytest.mark.parametrize(
+    ("rest", "message"),
+    [
+        ("user:s3cret@localhost", "expected mysql://"),
+        ("user:s3cret@localhost:port/db", "expected mysql://"),
+        ("user:1/s3cret@localhost/db", "expected mysql://"),
+        ("user:1#s3cret@localhost/db", "expected mysql://"),
+        ("localhost/db;password=s3cret", "expected mysql://"),
+        ("localhost/db?s3cret=1", "unknown option; expected user, password, unix_socket"),
+        ("localhost/db?connect_timeout=s3cret", "whole number of seconds"),
+        ("localhost/db?ssl_disabled=s3cret", "yes or no"),
+        ("user:s3cret@localhost/db?ssl_verify_identity=true", "needs ssl_ca"),
+    ],
+)
+def test_invalid_mysql_url_is_explained_without_its_password(rest, message):
+    with pytest.raises(ConfigurationError, match=message) as raised:
+        open_history(f"mysql://{rest}")
+    assert "s3cret" not in str(raised.value)

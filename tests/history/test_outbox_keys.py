@@ -5,7 +5,7 @@ import pytest
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.drivers import database_of, run
 from jmsclient.history.sql.outbox import SqlOutbox
-from tests.support.outbox_store import QUEUE, complete, drain
+from jmsclient.testing.history_conformance.outbox_checks import QUEUE, complete, drain
 
 
 def remove_index(history):

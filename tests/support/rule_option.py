@@ -15,4 +15,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _rules(item: pytest.Item) -> set[str]:
-    return {number for marker in item.iter_markers("rule") for number in marker.args}
+    of_published_check = getattr(getattr(item, "function", None), "rules", ())
+    return {*of_published_check, *(number for marker in item.iter_markers("rule") for number in marker.args)}

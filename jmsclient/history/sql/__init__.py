@@ -1,4 +1,4 @@
-"""The histories in SQLite and PostgreSQL. Read `store.py` first."""
+"""The histories in SQLite, PostgreSQL and MySQL. Read `store.py` first."""
 
 from jmsclient.history.sql.store import SqlHistory
 

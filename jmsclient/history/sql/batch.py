@@ -37,6 +37,7 @@ class EntryBatch:
         # For a server, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
         self._writes: list[Write] = []
+        self._reads_renewals = True
 
     def exchange(self, commands: Sequence[Command], preamble: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
         """Apply commands in order and store their outgoing messages.
@@ -77,6 +78,7 @@ class EntryBatch:
     def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> None:
         """Run the `preamble` statements and apply the completions. Raises LeaseLostError if another owner holds an entry."""
         completion = completions[0]
+        self._reads_renewals = False  # only tokens matter, and reading a row that is newer than a snapshot may fail
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
         # in `exchange`, which takes no predicate locks.
         avoid_update = self._in_snapshot and self._dialect.has_predicate_locks
@@ -115,7 +117,8 @@ class EntryBatch:
     def _load(self, keys: Sequence[Key]) -> float:
         """Prepare to read these entries, and return the store's time."""
         if self._dialect.has_server:
-            self._rows.update(self._dialect.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
+            renewal_keys = map(tables.renewal_key, keys) if self._reads_renewals else ()
+            self._rows.update(self._dialect.read(self._connection, [*keys, *renewal_keys]))
         return self._store_clock.now(self._connection)
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:

@@ -8,12 +8,12 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter
+from jmsclient.url_parameters import parse_boolean, parse_integer
 
 CONNECT_TIMEOUT = 2
 _FORM = "the URL is invalid; expected mysql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"
 _TEXTS = ("user", "password", "unix_socket", "charset", "init_command", "ssl_ca", "ssl_cert", "ssl_key", "ssl_key_password")
 _FLAGS = ("ssl_verify_cert", "ssl_verify_identity", "ssl_disabled")
-_BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
 
 def parse(url: str) -> dict[str, Any]:
@@ -69,13 +69,13 @@ def _connection_class() -> Any:
 
 def _convert(name: str, text: str) -> Any:
     if name in _FLAGS:
-        if text.lower() not in _BOOLEANS:
-            raise ValueError(f"the option {name} must be true or false")
-        return _BOOLEANS[text.lower()]
+        if (flag := parse_boolean(text)) is None:
+            raise ValueError(f"the option {name} must be yes or no")
+        return flag
     if name == "connect_timeout":
-        if not re.fullmatch(r"[1-9][0-9]{0,5}", text):
-            raise ValueError("the option connect_timeout must be a positive whole number of seconds")
-        return int(text)
+        if not 0 < (seconds := parse_integer(text) or 0) <= 86400:
+            raise ValueError("the option connect_timeout must be a whole number of seconds from 1 to 86400")
+        return seconds
     if name not in _TEXTS:
         raise ValueError(f"the URL has an unknown option; expected {', '.join((*_TEXTS, *_FLAGS))} or connect_timeout")
     if not name.endswith("password") and name != "init_command" and has_misplaced_parameter(text):

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from jmsclient.history import open_history
-from tests.history import test_outbox_store as contract
+from jmsclient.testing.history_conformance import OutboxConformanceSuite
+from jmsclient.testing.history_conformance import outbox_checks as contract
 from tests.support.servers.redis_cluster import (
     cluster_url,
 )
@@ -15,10 +16,11 @@ pytestmark = pytest.mark.real
 
 
 def check_contract(url):
+    suite = OutboxConformanceSuite()
     with open_history(url, namespace="stores") as history:
-        contract.test_only_the_owners_first_completion_stores_messages(history)
+        suite.test_only_the_owners_first_completion_stores_messages(history)
     with open_history(url, namespace="refuses") as history:
-        contract.test_refused_message_blocks_only_the_messages_with_the_same_key(history, True, [b"a0", b"a2", b"b0"])
+        suite.test_refused_message_blocks_only_the_messages_with_the_same_key(history, True, [b"a0", b"a2", b"b0"])
 
 
 def test_outbox_works_on_cluster(request):

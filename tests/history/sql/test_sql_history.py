@@ -18,11 +18,12 @@ from jmsclient import Delivery, Retry, TransientError, Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import raw_connection, run
+from jmsclient.history.sql.drivers import errors_of, raw_connection, run
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import verbs
+from tests.support.servers import mariadb
 from tests.support.servers.postgresql import PostgresqlServer
 from tests.support.waiting import wait_until
 
@@ -32,6 +33,7 @@ SOURCE_KINDS = [
     "sqlite3-autocommit",
     "sqlalchemy-sqlite",
     *[pytest.param(kind, marks=pytest.mark.real) for kind in ("psycopg", "psycopg-autocommit", "sqlalchemy-psycopg")],
+    *[pytest.param(kind, marks=pytest.mark.real) for kind in ("mysql", "sqlalchemy-mysql")],
 ]
 
 
@@ -40,13 +42,17 @@ def source(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """Yield an engine or a connect function for a database that has an application table, `count_effects`."""
     file = tmp_path / "shop.db"
     url = request.getfixturevalue("postgresql_url") if "psycopg" in request.param else ""
+    mysql_url = request.getfixturevalue("mysql_url") if "mysql" in request.param else ""
     source: Any = {
         "sqlite3": lambda: sqlite3.connect(file),
         "sqlite3-autocommit": lambda: sqlite3.connect(file, isolation_level=None),
         "psycopg": lambda: psycopg.connect(url),
         "psycopg-autocommit": lambda: psycopg.connect(url, autocommit=True),
+        "mysql": lambda: mariadb.connect(mysql_url),
     }.get(request.param)
-    if source is None:
+    if request.param == "sqlalchemy-mysql":
+        source = mariadb.create_engine(mysql_url)
+    elif source is None:
         address = f"sqlite:///{file}" if "sqlite" in request.param else url.replace("postgresql:", "postgresql+psycopg:")
         source = sqlalchemy.create_engine(address)
     with closing(connection(source)) as opened:
@@ -442,11 +448,7 @@ class FailingCommitHistory(SqlHistory):
     def _complete(self, connection: Any, completion: Complete, *first: str) -> None:
         if not self.broken:
             self.broken += 1
-            raise (
-                sqlite3.OperationalError("broken")
-                if "sqlite" in str(type(raw_connection(connection)))
-                else psycopg.OperationalError("broken")
-            )
+            raise errors_of(raw_connection(connection))[0]("broken")
         super()._complete(connection, completion, *first)
 
 

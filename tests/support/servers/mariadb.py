@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -18,6 +19,8 @@ from uuid import uuid4
 from tests.support.environment import free_port
 
 PROGRAM_VARIABLE = "JMSCLIENT_TEST_MYSQLD"
+DRIVER = os.environ.get("JMSCLIENT_TEST_MYSQL_DRIVER", "pymysql")
+"""The driver of the connections that tests supply: "pymysql", or "MySQLdb" for mysqlclient."""
 
 
 def mariadb_program() -> str | None:
@@ -26,13 +29,19 @@ def mariadb_program() -> str | None:
 
 
 def connect(url: str, **options: Any) -> Any:
-    """Open a PyMySQL connection to a `mysql://` URL."""
-    import pymysql
-
+    """Open a connection to a `mysql://` URL."""
     parts = urlsplit(url)
     login = {"user": unquote(parts.username or ""), "password": unquote(parts.password or "")}
-    options.setdefault("ssl_disabled", True)  # PyMySQL's default TLS context takes a tenth of a second to create
-    return pymysql.connect(host=parts.hostname, port=parts.port or 3306, database=parts.path[1:] or None, **login, **options)
+    if DRIVER == "pymysql":
+        options.setdefault("ssl_disabled", True)  # PyMySQL's default TLS context takes a tenth of a second to create
+    return import_module(DRIVER).connect(host=parts.hostname, port=parts.port or 3306, database=parts.path[1:], **login, **options)
+
+
+def create_engine(url: str, **options: Any) -> Any:
+    """Create a SQLAlchemy engine for a `mysql://` URL."""
+    import sqlalchemy
+
+    return sqlalchemy.create_engine(f"mysql+{DRIVER.lower()}://", creator=lambda: connect(url), **options)
 
 
 def execute(url: str, statement: str, values: Sequence[Any] | None = None) -> list[tuple]:
@@ -62,6 +71,7 @@ class MariadbServer:
         self._folder = Path(tempfile.mkdtemp(prefix="mariadb-"))
         self.is_mysql = "MariaDB" not in self._run(program, "--version")
         common = ["--no-defaults", f"--datadir={self._folder / 'data'}", *(["--user=root"] if os.getuid() == 0 else [])]
+        common += [f"--tmpdir={self._folder}"]  # a starting server deletes other servers' temporary tables in this folder
         if self.is_mysql:
             common += ["--mysqlx=OFF", "--skip-log-bin", "--performance-schema=OFF"]
             self._run(program, *common, "--initialize-insecure")
@@ -81,13 +91,11 @@ class MariadbServer:
         return execute(self.url, statement, values)
 
     def start(self) -> None:
-        import pymysql
-
         with (self._folder / "log.txt").open("ab") as log:
             self.process = subprocess.Popen(self._command, stdout=log, stderr=log, cwd=self._folder)
         end = time.monotonic() + 120
         while time.monotonic() < end and self.process.poll() is None:
-            with contextlib.suppress(pymysql.Error), connect(self.url.removesuffix("test"), connect_timeout=2):
+            with contextlib.suppress(import_module(DRIVER).Error), connect(self.url.removesuffix("test"), connect_timeout=2):
                 return
             time.sleep(0.05)
         self.crash()

@@ -139,7 +139,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
-        """Complete a claim that has the completion's token and no parked copy. Return False if the entry is no such claim."""
+        """Complete a claim that has the completion's token and no parked copy. Return False to leave it to `entries.apply`."""
 
     def claim_and_commit(
         self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float

@@ -158,6 +158,10 @@ class MysqlDialect(Dialect):
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
     def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+        # Without a preamble, the transaction is the application's and may stay open. If the entry were missing, the UPDATE would
+        # keep its neighbours from being inserted for that long.
+        if not preamble:
+            return False
         return _run_after(connection, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
 
     def claim_and_commit(

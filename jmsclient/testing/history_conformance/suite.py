@@ -1,0 +1,13 @@
+"""The pytest class that runs all checks of the `DocumentHistory` contract."""
+
+from jmsclient.testing.history_conformance.decision_checks import DecisionChecks
+from jmsclient.testing.history_conformance.entry_checks import EntryChecks
+from jmsclient.testing.history_conformance.parking_checks import ParkingChecks
+
+
+class HistoryConformanceSuite(EntryChecks, ParkingChecks, DecisionChecks):
+    """The base class of a history store's conformance tests.
+
+    Subclass it in a test module, under a name that pytest collects. Provide a fixture `history` that yields an empty history, for
+    example one with a new namespace, and closes it afterwards.
+    """
