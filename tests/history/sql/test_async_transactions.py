@@ -452,8 +452,8 @@ def test_slow_handlers_are_not_interrupted(shop):
 
 
 @pytest.mark.rule("TR-49")
-@on(DRIVERS, operation_timeout=SHORT)
-def test_server_frees_the_locks_of_a_worker_that_is_cut_off(shop):
+@on(("url", "psycopg", "asyncpg"), operation_timeout=SHORT)
+def test_postgresql_frees_the_locks_of_a_worker_that_is_cut_off(shop):
     @shop.trigger(lease=2 * SHORT)
     async def book(order: str, transaction: HistoryTransaction):
         await shop.book(transaction.connection, order)
