@@ -441,7 +441,9 @@ def test_silent_connection_is_given_up(shop, moment):
 @pytest.mark.rule("TR-49")
 @on(DRIVERS, operation_timeout=SHORT)
 def test_slow_handlers_are_not_interrupted(shop):
-    @shop.trigger(concurrency=2, lease=2 * SHORT)
+    lease = TIMEOUT if shop.driver == "aiomysql" else 2 * SHORT  # only PostgreSQL ends a transaction that is idle for a lease
+
+    @shop.trigger(concurrency=2, lease=lease)
     async def book(order: str, transaction: HistoryTransaction):
         await shop.book(transaction.connection, order)
         seconds = LONGER_THAN_ALL_LIMITS
