@@ -20,7 +20,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from jmsclient.destination import Destination
-from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, SendError, UnsupportedFeatureError
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    IllegalStateError,
+    InvalidDestinationError,
+    JmsClientError,
+    SendError,
+    UnsupportedFeatureError,
+)
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
 from jmsclient.jms.sending.sender_cache import SenderCache
@@ -28,7 +36,7 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
-from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, unproven_properties
+from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, subscription_queue_of, unproven_properties
 
 if TYPE_CHECKING:
     from jmsclient.transport.contract import Arrival
@@ -112,7 +120,21 @@ class DeadLetterQueue:
 
     def origin_of(self, message: Message) -> Origin:
         """Return where a message came from. Raises JmsClientError if that is unknown or cannot be trusted."""
-        return origin_of(message.content, self._queue, **self._origin_evidence(message))
+        try:
+            return origin_of(message.content, self._queue, **self._origin_evidence(message))
+        except InvalidDestinationError:
+            queue = subscription_queue_of(message.content)
+            if queue is None or not self._is_listed(queue):
+                raise
+            return Origin(queue, by_worker=False)
+
+    def _is_listed(self, queue: Destination) -> bool:
+        """Return whether the broker's administration reports this queue. If so, `check_queue` finds the route to it alone."""
+        try:
+            self._connection.administration.statistics(queue)
+        except (ConfigurationError, UnsupportedFeatureError):  # a missing queue is a ConfigurationError too
+            return False
+        return True
 
     def was_removed(self, message: Message) -> bool:
         """Return whether this message left the queue although `requeue` raised an error. That can happen without transactions."""

@@ -59,6 +59,8 @@ class _Move:
 
     queue: str | None = None
     aliases: tuple[str, ...] = ()
+    subscription: str | None = None
+    """The full name of the subscription's queue, if the message was moved from a subscription."""
 
 
 def origin_of(content: Content, queue: Destination | None = None, *, hidden_moves: bool = False, marked: bool = False) -> Origin:
@@ -104,6 +106,16 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     return Origin(destination, by_worker=False)
 
 
+def subscription_queue_of(content: Content) -> Destination | None:
+    """Return the queue of the subscription from which Artemis moved a dead letter, if all of its records agree on that.
+
+    The caller must check that the queue exists and that its backend can send to it.
+    """
+    names = {move.subscription for move in _moves(content)}
+    name = names.pop() if len(names) == 1 else None
+    return None if name is None else plain_destination(Queue(name).address)
+
+
 def unproven_properties(content: Content, queue: Destination | None = None, **origin_options: bool) -> tuple[str, ...]:
     """Return the names of the properties to remove from a dead letter before it is moved to another queue.
 
@@ -134,11 +146,13 @@ def _moves(content: Content) -> Iterator[_Move]:
 def _artemis_move(address: object, queue: object, routing_type: object) -> _Move:
     """Interpret Artemis's record of a move.
 
-    Only an anycast queue is a usable source. A message sent back to a subscription would reach all subscribers or none.
+    Only an anycast queue is a usable source. Not every client can send to a single subscription.
     """
-    if not isinstance(address, str) or not isinstance(queue, str) or routing_type == _MULTICAST:
+    if not isinstance(address, str) or not isinstance(queue, str):
         return _Move()
     full_name = f"{address}::{queue}"
+    if routing_type == _MULTICAST:
+        return _Move(subscription=full_name)
     if address == queue:
         return _Move(queue, (queue, full_name))
     return _Move(full_name if routing_type == _ANYCAST else None, (address, queue, full_name))

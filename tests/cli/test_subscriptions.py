@@ -6,15 +6,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from jmsclient import ConfigurationError, Worker, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, Worker, connect
+from jmsclient.transport.contract import Outcome, Verb
 from tests.support.cli import json_lines
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.timeout(400)
 
 
 def on(*brokers):
-    marked = [name if name == "embedded" else pytest.param(name, marks=pytest.mark.real) for name in brokers]
+    marked = [pytest.param(name, marks=pytest.mark.slow if name == "embedded" else pytest.mark.real) for name in brokers]
     return pytest.mark.parametrize("shop", marked, indirect=True)
 
 
@@ -143,3 +144,20 @@ def test_changed_selector_leaves_an_unverifiable_subscription_alone(shop, caplog
     shop.run(*warning.partition("then run: jmsclient ")[2].split(), "--yes")
     assert "give its --topic" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=2)
     shop.run("subscriptions", "unsubscribe", shop.billing, "--topic", shop.topic, "--selector", "region = 'US'", "--yes")
+
+
+@on("artemis", "rabbitmq4")
+def test_message_that_the_broker_dead_lettered_returns_to_its_own_subscription_only(shop):
+    shop.subscribe(shop.billing)
+    shop.subscribe(shop.shipping)
+    id_ = shop.connection.send(shop.topic, "1")
+    with shop.connection.create_session(AcknowledgeMode.CLIENT) as session:
+        arrival = session.create_shared_durable_consumer(shop.topic, shop.billing).receive(TIMEOUT).arrival
+        arrival.receiver.settle([arrival], Outcome(verb=Verb.DEAD_LETTER))
+
+    def backlog(name):
+        return shop.connection.administration.subscriptions(name)[0].statistics.messages_current
+
+    assert "was requeued" in shop.run("dead-letters", "retry", id_)
+    wait_until(lambda: backlog(shop.billing) == 1)
+    assert backlog(shop.shipping) == 1

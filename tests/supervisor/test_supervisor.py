@@ -28,7 +28,7 @@ from jmsclient.web import supervisor_health
         ("q", {"concurrency": 2, "history": "sqlite:h.db"}, None),
         ("q", {}, "set ordered=False"),
         ("q", {"concurrency": 8, "order_by": "customer"}, "replace order_by='customer'"),
-        ("topic:///t", {"concurrency": 2}, "use a queue"),
+        ("topic:///t", {"concurrency": 2}, "set subscription="),
         ("q", {"concurrency": 2, "history": "memory:"}, "set history='sqlite:FILE'"),
     ],
 )
