@@ -68,7 +68,7 @@ PAUSE_TABLE: Final = (
     Effect("send in a transaction", PAUSED_ERROR, PAUSED_ERROR, "works"),
     Effect("commit of an earlier send", "visible", "paused", "visible"),
     Effect("quota waiter gets room", "admitted", "keeps waiting", "admitted"),
-    Effect("birth time / redelivery delay ends", "visible", "paused", "visible"),
+    Effect("delivery time comes / redelivery delay ends", "visible", "paused", "visible"),
     Effect("rollback, recover, close, crash", "visible", "paused", "visible"),
     Effect("ack / commit of a received message", "works", "works", "works"),
     Effect("receive() / receive(t) / receive_no_wait()", "works", "works", "waits, then None"),

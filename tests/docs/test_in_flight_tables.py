@@ -73,7 +73,7 @@ def test_pause_table_matches_the_documented_effects(effect: object) -> None:
 
 def test_settlement_table_matches_the_code():
     counts = {True: "yes", False: "no", None: "if the application saw it"}
-    listed = {verb.strip("`"): (rule, counted, fate.startswith("leaves")) for verb, rule, counted, fate, _ in rows("verb")}
+    listed = {verb.strip("`"): (rule, counted, fate.startswith("leaves")) for verb, rule, counted, fate in rows("verb")}
     assert listed == {
         verb.value: (settlement.rule, counts[settlement.counted], settlement.leaves) for verb, settlement in SETTLEMENT.items()
     }

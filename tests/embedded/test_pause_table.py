@@ -233,7 +233,7 @@ SCENARIOS: dict[str, Callable[[PauseScenario], str]] = {
     "send in a transaction": transacted_send,
     "commit of an earlier send": commit_of_an_earlier_send,
     "quota waiter gets room": quota_waiter,
-    "birth time / redelivery delay ends": due_time,
+    "delivery time comes / redelivery delay ends": due_time,
     "rollback, recover, close, crash": requeue,
     "ack / commit of a received message": acknowledge,
     "receive() / receive(t) / receive_no_wait()": receive,
