@@ -19,7 +19,7 @@ from jmsclient.history import open_history
 from jmsclient.history.sql.drivers import run
 from tests.support.fleet import Fleet, checked, quiet, send
 from tests.support.history import trust
-from tests.support.redis_forms import FORMS, redis_url_in_form
+from tests.support.redis_forms import ALL_FORMS, FORMS, redis_url_in_form
 from tests.support.servers.redis import retry_until
 
 QUEUE = "queue:///orders"
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(180)]
 
 
 @pytest.mark.rule("TR-37")
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("form", FORMS if ALL_FORMS else ["switching"])
 def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, form: str, tmp_path: Path) -> None:
     redis_url = redis_url_in_form(redis_url, form)
     trigger, store = f"orders-{uuid4().hex}", tmp_path / "broker.db"

@@ -1,8 +1,11 @@
 """URLs for the forms in which a Redis history stores completed ids: full, compact, or switching as in a rolling deploy."""
 
+import os
 from itertools import cycle
 
 FORMS = ("full", "compact", "switching")
+ALL_FORMS = os.environ.get("JMSCLIENT_TEST_REDIS_FORMS") == "all"
+"""Whether the slow kill tests run in every form."""
 
 
 class SwitchingUrl(str):

@@ -21,7 +21,7 @@ from jmsclient.history import State, open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from tests.support.fork_server import run_python
-from tests.support.redis_forms import FORMS, redis_url_in_form, worker_url
+from tests.support.redis_forms import ALL_FORMS, FORMS, redis_url_in_form, worker_url
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,10 @@ def run(
     return run_python(*command, environment={**os.environ, "KILL_MODE": mode})
 
 
-@pytest.fixture(params=["sqlite", *(pytest.param(form, marks=pytest.mark.real, id=f"redis-{form}") for form in FORMS)])
+REDIS = [pytest.param(form, marks=pytest.mark.real, id=f"redis-{form}") for form in FORMS]
+
+
+@pytest.fixture(params=["sqlite", *(REDIS if ALL_FORMS else REDIS[:1])])
 def history_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "sqlite":
         return f"sqlite:{tmp_path / 'history.db'}"
@@ -53,6 +56,7 @@ EXPECTED = {
 
 
 @pytest.mark.rule("TR-37")
+@pytest.mark.parametrize("history_url", ["sqlite", *REDIS], indirect=True)
 @pytest.mark.parametrize("step", EXPECTED)
 def test_message_is_completed_parked_or_a_duplicate_depending_on_when_the_worker_is_killed(
     step: str, history_url: str, tmp_path: Path
