@@ -340,11 +340,12 @@ class SqlHistory(DocumentHistory):
 
     def _create_tables_in(self, connection: Any) -> None:
         """Create missing tables in the caller's transaction, because this may be the first use of the history."""
-        if self._create and not self._prepared and tables.missing(connection):
-            if dialect_of(connection).has_transactional_ddl:
-                tables.create(connection)
-            else:
-                self.prepare()
+        if self._prepared:
+            return
+        if not dialect_of(connection).has_transactional_ddl:
+            self.prepare()  # a query here would start a snapshot, which cannot read the tables that are created later
+        elif self._create and tables.missing(connection):
+            tables.create(connection)
 
     # -- internals ----------------------------------------------------------------------------------------------------
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import suppress
 
 import pytest
 
-from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.history import Claim, Complete, DocumentHistory, ParkedMessage, Reply, State
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Status
@@ -74,8 +75,11 @@ class DecisionChecks:
 
         def race(token: str) -> None:
             start.wait()
-            if _claim_decided(history, token).done:
-                won.append(token)
+            for _ in range(10):
+                with suppress(HistoryUnavailableError):  # a busy store may time out, and repeating a claim is safe
+                    if _claim_decided(history, token).done:
+                        won.append(token)
+                    return
 
         threads = [threading.Thread(target=race, args=(str(number),)) for number in range(50)]
         for thread in threads:

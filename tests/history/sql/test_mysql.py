@@ -375,7 +375,7 @@ def test_silent_connections_are_given_up_but_a_slow_statement_is_not(history, ur
 
     cases = {
         "statement": (b"stock", sell),
-        "commit": (b"COMMIT", lambda connection: sell(connection, 2)),
+        "commit": (b"COMMIT" if DRIVER == "pymysql" else b"commit", lambda connection: sell(connection, 2)),
         "slow": (None, lambda connection: run(connection, "DO SLEEP(5)")),
     }
     with ThreadPoolExecutor() as pool:

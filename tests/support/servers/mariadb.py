@@ -32,8 +32,8 @@ def connect(url: str, **options: Any) -> Any:
     """Open a connection to a `mysql://` URL."""
     parts = urlsplit(url)
     login = {"user": unquote(parts.username or ""), "password": unquote(parts.password or "")}
-    if DRIVER == "pymysql":
-        options.setdefault("ssl_disabled", True)  # PyMySQL's default TLS context takes a tenth of a second to create
+    # Loading the system's certificates for TLS takes a tenth of a second per connection.
+    options |= {"ssl_disabled": True} if DRIVER == "pymysql" else {"ssl_mode": "DISABLED"}
     return import_module(DRIVER).connect(host=parts.hostname, port=parts.port or 3306, database=parts.path[1:], **login, **options)
 
 

@@ -264,9 +264,11 @@ class MysqlDialect(Dialect):
         action, _, condition = statement.partition(" WHERE ")
         action_values, condition_values = values[: action.count("?")], values[action.count("?") :]
         rows = self.run_indexed(connection, f"SELECT id FROM jmsclient_outbox WHERE {condition}", condition_values, index).rows
-        action = action.replace("jmsclient_outbox", "jmsclient_outbox AS o FORCE INDEX (PRIMARY)").replace("DELETE", "DELETE o")
-        for part in _parts(rows, 999):  # MariaDB turns a longer list into a join
-            run(connection, f"{action} WHERE id IN ({', '.join(str(row[0]) for row in part)})", action_values)
+        if rows:
+            # The join looks up each id. For `id IN (…)`, MySQL may scan and lock the whole table while it is small.
+            ids = f"JSON_TABLE('{[row[0] for row in rows]}', '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS ids"
+            join = f"{ids} STRAIGHT_JOIN jmsclient_outbox AS o FORCE INDEX (PRIMARY) ON o.id = ids.wanted"
+            run(connection, action.replace("jmsclient_outbox", join).replace("DELETE", "DELETE o"), action_values)
         return Result((), len(rows))
 
     def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
