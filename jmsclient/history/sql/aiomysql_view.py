@@ -47,8 +47,6 @@ class AiomysqlView(BlockingView):
         driver = self._driver
         traffic = DriverTraffic(driver._writer.get_extra_info("socket"))
         driver._read_packet = traffic.tracked(driver._read_packet)
-        for name in ("query", "commit", "rollback"):  # a task of the handler may outlive the handler
-            setattr(driver, name, traffic.exclusive(getattr(driver, name)))
         return traffic
 
     async def _execute(self, script: str, values: Sequence[Any]) -> StatementResult:

@@ -50,9 +50,12 @@ class AsyncEngineSource(SqlSource):
 
     @contextmanager
     def lend_async(self, connection: Any) -> Iterator[LentConnection]:
-        _, lent, driver_connection = self._lent[connection]
+        pool, lent, driver_connection = self._lent[connection]
         with _twins().shared(connection, driver_connection) if self._engine.driver == "psycopg" else nullcontext():
-            yield lent
+            try:
+                yield lent
+            finally:
+                lent.revoke(pool.loop)
 
     def close(self) -> None:
         with self._lock:

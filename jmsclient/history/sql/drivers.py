@@ -40,6 +40,7 @@ TRANSACTION_ENDED_TEXT = (
     "the handler committed or rolled back the history's transaction, so its work and the history "
     "entry could not be committed together; to roll back, raise an exception instead"
 )
+USED_AFTER_RETURN_TEXT = "the handler has returned, so its transaction has ended; await all tasks that use the connection"
 NO_TABLE_SQLSTATE = "42P01"
 MISSING_TABLES_ADVICE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "

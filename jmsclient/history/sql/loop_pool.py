@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import AsyncGenerator, Coroutine
 from concurrent import futures
 from contextlib import suppress
@@ -23,9 +24,30 @@ from sqlalchemy.util import greenlet_spawn
 from jmsclient.concurrency.task_bridge import POLL_INTERVAL
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
+from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT
 from jmsclient.history.sql.sources import connect_error, free_slots
 
 T = TypeVar("T")
+REVOKE_POLL_INTERVAL = 0.005
+
+
+class RevocableConnection(Connection):
+    """The `Connection` inside a `LentConnection`. After the handler's return, it refuses the statements of the handler's tasks.
+
+    Such a statement could otherwise run after the rollback, and be committed.
+    """
+
+    is_revoked = False
+    running_statements = 0
+
+    def _execute_context(self, *arguments: Any, **options: Any) -> Any:
+        self.running_statements += 1  # count before checking, because another thread revokes and then reads the count
+        try:
+            if self.is_revoked:
+                raise IllegalStateError(USED_AFTER_RETURN_TEXT)
+            return super()._execute_context(*arguments, **options)
+        finally:
+            self.running_statements -= 1
 
 
 class LentConnection(AsyncConnection):
@@ -38,6 +60,14 @@ class LentConnection(AsyncConnection):
         """SQLAlchemy's DB-API wrapper of the driver's connection."""
         assert self.sync_connection is not None
         return self.sync_connection.connection.dbapi_connection
+
+    def revoke(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Refuse further statements, and block until the running ones have ended. Call this outside the connection's `loop`."""
+        connection = self.sync_connection
+        assert isinstance(connection, RevocableConnection)
+        connection.is_revoked = True
+        while connection.running_statements and not loop.is_closed():
+            time.sleep(REVOKE_POLL_INTERVAL)
 
     async def close(self) -> None:
         raise IllegalStateError("the worker closes the connection of a history transaction; to roll back, raise an exception")
@@ -133,7 +163,7 @@ class LoopPool:
 
     def _check_out(self, pool: Pool) -> Connection:
         # A lost connection must stay lost. Otherwise SQLAlchemy would replace it from the application's pool after a rollback.
-        connection = Connection(self._engine.sync_engine, pool.connect(), _allow_revalidate=False)
+        connection = RevocableConnection(self._engine.sync_engine, pool.connect(), _allow_revalidate=False)
         connection.begin()
         return connection
 

@@ -14,10 +14,10 @@ from typing import Any
 import psycopg
 
 from jmsclient.errors import IllegalStateError
+from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT
 
 LOCK_POLL_INTERVAL = 0.002
 """The seconds between a handler's attempts to get the connection while the history pings it."""
-USED_AFTER_RETURN_TEXT = "the handler has returned, so its transaction has ended; await all tasks that use the connection"
 
 
 def blocking_twin(connection: psycopg.AsyncConnection[Any]) -> psycopg.Connection[Any]:

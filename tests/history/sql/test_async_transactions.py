@@ -10,6 +10,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import psycopg
@@ -24,7 +25,7 @@ from jmsclient.outbox import Outbox
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.environment import unavailable
-from tests.support.recorded import verbs
+from tests.support.recorded import named, verbs
 from tests.support.servers import mariadb
 from tests.support.servers.firewall import Firewall
 from tests.support.waiting import TIMEOUT, async_wait_until, wait_until
@@ -316,6 +317,64 @@ def test_handlers_wait_for_a_free_connection(shop):
     assert max(peaks) <= 2
 
 
+@pytest.mark.rule("TR-49")
+@pytest.mark.parametrize("driver", ["url", "asyncpg"])
+def test_handlers_wait_while_the_server_has_no_free_connection(postgresql_url, driver, events):
+    role = f"limited_{uuid4().hex}"
+    with psycopg.connect(postgresql_url, autocommit=True) as connection:
+        connection.execute(f"CREATE ROLE {role} LOGIN PASSWORD 'secret' CONNECTION LIMIT 6")
+        connection.execute(f"CREATE DATABASE {role} OWNER {role}")
+    server = urlsplit(postgresql_url).netloc.rpartition("@")[2]
+    with ExitStack() as stack:
+        shop = Shop(driver, f"postgresql://{role}:secret@{server}/{role}", stack, operation_timeout=3 * SHORT)
+
+        @shop.trigger(concurrency=8)
+        async def book(order: str, transaction: HistoryTransaction):
+            await shop.book(transaction.connection, order)
+            await async_wait_until(lambda: named(events, "connections_exhausted"))
+
+        shop.process(*"abcdefgh")
+        shop.history.close()
+        assert shop.booked == sorted(shop.calls) == list("abcdefgh")
+    assert len(named(events, "connections_exhausted")) == 1
+
+
+@on(ENGINES, pool_size=1, max_overflow=0)
+def test_stop_ends_the_wait_for_a_connection(shop):
+    @shop.trigger(concurrency=2)
+    async def book(order: str, session: AsyncSession):
+        await shop.book(session, order)
+        await asyncio.sleep(TIMEOUT)
+
+    shop.deliver("a", "b")
+    with shop.worker:
+        wait_until(lambda: shop.calls and shop.history.statistics() == {"processing": 2})
+        shop.worker.stop(0.0)
+    assert (len(shop.calls), shop.booked, shop.sent(ERRORS)) == (1, [], [])
+
+
+@on(DRIVERS)
+def test_task_that_outlives_a_failed_handler_leaves_nothing(shop):
+    tasks = []
+
+    async def keep_booking(connection):
+        with suppress(Exception):
+            while True:
+                await shop.book(connection, "late")
+
+    @shop.trigger()
+    async def book(order: str, transaction: HistoryTransaction):
+        if order == "a":
+            tasks.append(asyncio.create_task(keep_booking(transaction.connection)))
+            await async_wait_until(lambda: len(shop.calls) > 1)
+            raise ValueError("no such article")
+        await shop.book(transaction.connection, order)
+        await asyncio.wait(tasks)
+
+    shop.process("a", "b")
+    assert (shop.booked, shop.sent(ERRORS)) == (["b"], ["a"])
+
+
 @pytest.mark.parametrize("in_statement", [False, True])
 @on(DRIVERS)
 def test_timeout_rolls_back_and_counts_as_a_failure(shop, in_statement):
@@ -443,14 +502,19 @@ def test_silent_connection_is_given_up(shop, moment):
 def test_slow_handlers_are_not_interrupted(shop):
     lease = TIMEOUT if shop.driver == "aiomysql" else 2 * SHORT  # only PostgreSQL ends a transaction that is idle for a lease
 
-    @shop.trigger(concurrency=2, lease=lease)
+    @shop.trigger(concurrency=3, lease=lease)
     async def book(order: str, transaction: HistoryTransaction):
-        await shop.book(transaction.connection, order)
-        seconds = LONGER_THAN_ALL_LIMITS
-        await (asyncio.sleep(seconds) if order == "idle" else shop.sleep(transaction.connection, seconds))
+        connection, rows = transaction.connection, "SELECT 1 UNION SELECT 2 UNION SELECT 3"
+        await shop.book(connection, order)
+        if order == "streaming":
+            stream = connection.cursor().stream(rows) if shop.driver == "url" else await connection.stream(sqlalchemy.text(rows))
+            async for _ in stream:
+                await asyncio.sleep(LONGER_THAN_ALL_LIMITS / 3)
+        else:
+            await (asyncio.sleep if order == "idle" else functools.partial(shop.sleep, connection))(LONGER_THAN_ALL_LIMITS)
 
-    shop.process("busy", "idle")
-    assert shop.booked == sorted(shop.calls) == ["busy", "idle"]
+    shop.process("busy", "idle", "streaming")
+    assert shop.booked == sorted(shop.calls) == ["busy", "idle", "streaming"]
 
 
 @pytest.mark.rule("TR-49")
