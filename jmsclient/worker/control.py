@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.exporters.totals import HasTriggers
 from jmsclient.options import check_seconds
@@ -43,9 +44,8 @@ class TriggerRequest:
         verb, names = str(message["do"]), [match_trigger(str(name), known) for name in message["triggers"]]
         for name in names:
             if name not in known:
-                raise ConfigurationError(
-                    f"this worker has no trigger {name!r}; available triggers: {', '.join(map(repr, known)) or 'none'}"
-                )
+                available = ", ".join(repr(display_name(other)) for other in known) or "none"
+                raise ConfigurationError(f"this worker has no trigger {name!r}; available triggers: {available}")
         if verb == "list":
             return cls(do=verb, triggers=names or known, by="", grace=0.0)
         if verb not in VERBS:

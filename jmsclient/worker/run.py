@@ -48,13 +48,16 @@ from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.relays import Relays
 from jmsclient.worker.stop_report import StopReport
 from jmsclient.worker.subscription_records import record_subscriptions
+from jmsclient.worker.trigger_names import match_trigger
 from jmsclient.worker.trigger_tables import TriggerTables
 
 
 class Triggers(dict[str, RunningTrigger]):
-    """The running triggers by name. Empty while the worker is not running."""
+    """The running triggers by name. Indexing also accepts the short name that logs show. Empty while the worker is not running."""
 
     def __missing__(self, name: str) -> RunningTrigger:
+        if isinstance(name, str) and (full_name := match_trigger(name, self)) != name:
+            return self[full_name]
         hint = f"available triggers are {', '.join(map(repr, self))}" if self else "the worker is not running"
         raise KeyError(f"no trigger is named {name!r}: {hint}; a trigger without name= is named after its destination")
 

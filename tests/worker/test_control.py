@@ -84,7 +84,7 @@ def test_commands_change_trigger_state_and_events_name_the_actor(backend: Script
 
 def test_invalid_commands_return_descriptive_errors(backend: ScriptedBackend, control: Path) -> None:
     with worker_on(backend, control):
-        with pytest.raises(ConfigurationError, match="has no trigger 'nobody'; available triggers: 'queue:///orders', 'bill'"):
+        with pytest.raises(ConfigurationError, match="has no trigger 'nobody'; available triggers: 'orders', 'bill'"):
             send_request(control, "suspend", [Q, "nobody"], by="ada")
         with pytest.raises(
             ConfigurationError, match="unknown command 'explode'; expected one of list, suspend, resume, disable, enable"
@@ -154,5 +154,7 @@ def test_unknown_trigger_error_lists_the_available_triggers(backend: ScriptedBac
     worker = worker_on(backend, control)
     with pytest.raises(KeyError, match="the worker is not running"):
         worker.triggers[Q]
-    with worker, pytest.raises(KeyError, match=r"'orders': available triggers are 'queue:///orders', 'bill'"):
-        worker.triggers["orders"]
+    with worker:
+        assert worker.triggers["orders"] is worker.triggers[Q]
+        with pytest.raises(KeyError, match=r"'odrers': available triggers are 'queue:///orders', 'bill'"):
+            worker.triggers["odrers"]

@@ -83,7 +83,7 @@ class FailurePolicy:
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
         # Log a repeated error at a lower level only if the message will be redelivered.
         level = DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
-        text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
+        text = f"failed: {type(error).__name__}: {describe_error(error)}".removesuffix(": ") + self._explain_no_retry(item, error)
         traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traceback_error, at=frames_of(error))
         match on_error:
@@ -181,7 +181,7 @@ class FailurePolicy:
         # limit (RA-15).
         if locked_until is not None and redeliverable and delay > (locked_until - self._clock.monotonic()) / 2:
             text = (
-                f"failed ({describe_error(error)}): it will be redelivered in {delay:g} s, because the broker does not "
+                f"failed ({describe_error(error) or type(error).__name__}): it will be redelivered in {delay:g} s, because the broker does not "
                 "allow holding it that long"
             )
             self._emit("retrying", item, logging.WARNING, text, error=error)
@@ -190,7 +190,7 @@ class FailurePolicy:
         item.renew_until = None
         self._counters.retrying += 1
         level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
-        text = f"failed ({describe_error(error)}): retry {retry_number} of {retry.times} in {delay:g} s"
+        text = f"failed ({describe_error(error) or type(error).__name__}): retry {retry_number} of {retry.times} in {delay:g} s"
         self._emit("retrying", item, level, text, error=error)
         store_errors = self._counters.store_errors
         yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)
