@@ -54,10 +54,9 @@ class DyingHistory(SqlHistory):
         if self.step == "after_commit":
             die()
 
-    def _complete(self, connection: Any, completion: Complete, *first: str) -> None:
-        super()._complete(connection, completion, *first)
-        if self.step == "before_commit":
-            die()
+    def die_between_completion_and_commit(self) -> None:
+        complete, self._source.direct_commits = self._runs._complete, False
+        self._runs._complete = lambda *arguments: complete(*arguments) or die()
 
 
 def connect_to(database: str) -> Any:
@@ -67,6 +66,8 @@ def connect_to(database: str) -> Any:
 def main(store: str, database: str, trigger: str, step: str) -> None:
     history = DyingHistory(lambda: connect_to(database))
     history.step = step
+    if step == "before_commit":
+        history.die_between_completion_and_commit()
     options = WorkerOptions(journal=Path(store).with_name("journal.jsonl"))
     worker = Worker(f"embedded:kill?store={store}", history=history, options=options)
 

@@ -443,13 +443,13 @@ class TakenOverHistory(SqlHistory):
 class FailingCommitHistory(SqlHistory):
     """Simulates a broken connection just before the handler's first commit."""
 
-    broken = 0
+    def __init__(self, source: Any, **options: Any) -> None:
+        super().__init__(source, **options)
+        self._runs._complete = self._fail_once
 
-    def _complete(self, connection: Any, completion: Complete, *first: str) -> None:
-        if not self.broken:
-            self.broken += 1
-            raise errors_of(raw_connection(connection))[0]("broken")
-        super()._complete(connection, completion, *first)
+    def _fail_once(self, connection: Any, *_: Any) -> None:
+        del self._runs._complete
+        raise errors_of(raw_connection(connection))[0]("broken")
 
 
 @pytest.mark.rule("TR-36", "TR-39")

@@ -63,6 +63,7 @@ class Route:
     def claim(self, lease=LEASE):
         wait_until(self.responds)
         reply = self.history.claim("orders", "1", lease=lease, take_over=True)
+        self.token = reply.token
         return Complete(trigger="orders", id="1", source="JMSMessageID", token=reply.token, outcome="done", history_ttl=600)
 
     @contextmanager
@@ -164,10 +165,15 @@ def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
 
 
 @on_every_route
-def test_unanswered_handler_commit_times_out_and_releases_locks(route):
+def test_unanswered_handler_commit_times_out_and_the_rerun_releases_its_locks(route):
     with pytest.raises(HistoryUnavailableError, match="did not respond"), route.handling(lease=600):
         route.firewall.drop_at = b"COMMIT\0"
-    wait_until(route.is_unlocked)
+
+    def claim_again():
+        route.history.release("orders", "1", token=route.token, to=State.RETRYING)
+        route.claim(lease=600)
+
+    wait_until(lambda: succeeds(claim_again) and route.is_unlocked())
     assert not route.is_completed()
 
 
