@@ -181,7 +181,8 @@ class FailurePolicy:
         # limit (RA-15).
         if locked_until is not None and redeliverable and delay > (locked_until - self._clock.monotonic()) / 2:
             text = (
-                f"failed ({describe_error(error) or type(error).__name__}): it will be redelivered in {delay:g} s, because the broker does not "
+                f"failed ({describe_error(error) or type(error).__name__}): it will be redelivered in {delay:g} s, "
+                f"because the broker does not "
                 "allow holding it that long"
             )
             self._emit("retrying", item, logging.WARNING, text, error=error)
