@@ -37,7 +37,7 @@ def fail(error):
 
 def catch_integrity_error():
     with pytest.raises(db.IntegrityError):
-        Order.objects.create(cents=-1)
+        Order.objects.create(cents=None)
 
 
 def violate_deferred_constraint():
@@ -59,6 +59,10 @@ FIRST_CALLS = {
 if "PGDATABASE" in os.environ:
     FIRST_CALLS["is disconnected"] = (lambda: execute("SELECT pg_terminate_backend(pg_backend_pid())"), 2, None)
     FIRST_CALLS["deadlocks"] = (lambda: execute("DO 'BEGIN RAISE deadlock_detected; END'"), 2, None)
+if connections["default"].vendor == "mysql":
+    del FIRST_CALLS["fails at the commit"]  # MySQL has no deferred constraints
+    FIRST_CALLS["is disconnected"] = (lambda: execute("KILL CONNECTION_ID()"), 2, None)
+    FIRST_CALLS["deadlocks"] = (lambda: execute("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213"), 2, None)
 
 
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"outbox": True, "non_persistent": "bypass"}], ids=str)
