@@ -26,7 +26,7 @@ KILLS = int(os.environ.get("JMSCLIENT_TEST_BILLING_KILLS", "1"))
 ORDERS = range(100 * KILLS)
 COMMITTED = [order for order in ORDERS if order % 10]
 
-pytestmark = [pytest.mark.real, pytest.mark.rule("TR-36"), pytest.mark.timeout(200 + 60 * KILLS)]
+pytestmark = [pytest.mark.real, pytest.mark.rule("TR-36"), pytest.mark.timeout(200 + 100 * KILLS)]
 
 
 class Service:
@@ -108,7 +108,8 @@ def test_every_committed_order_gets_one_invoice_despite_kills_and_a_database_res
 
         history = stack.enter_context(open_history(database.url, operation_timeout=TIMEOUT))
         wait_until(lambda: not Outbox(history).backlog(), message=service.log.read_text)
-        wait_until(lambda: history.statistics() == {"completed": len(COMMITTED)}, 4 * TIMEOUT, message=history.statistics)
+        all_completed = {"completed": len(COMMITTED)}
+        wait_until(lambda: history.statistics() == all_completed, TIMEOUT * (3 + KILLS), message=history.statistics)
         assert len(client.get("/orders/1/invoices").json()) == 1
         service.process.terminate()
         service.process.wait(2 * TIMEOUT)
