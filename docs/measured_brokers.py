@@ -24,6 +24,7 @@ _BEGINS = "### As measured\n"
 _ENDS = "\n## Broker quirks\n"
 _HEAD = """
 These results come from [`jmsclient probe`](../howto/other-brokers.md). "Refused" means that jmsclient disables the feature.
+On RabbitMQ 4, even an uncounted release [uses up the delivery limit](#broker-quirks).
 
 """
 _YES = {True: "yes", False: "no"}
