@@ -10,7 +10,7 @@ This module also exports the names of `ids`, `results` and `tokens`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from itertools import islice
 from types import TracebackType
@@ -82,7 +82,7 @@ class DocumentHistory(ABC):
     """Whether entries outlive the process. Only a durable history can park messages."""
     transactional: bool = False
     """Whether an entry can be completed in a handler's transaction."""
-    transaction_styles: Collection[TransactionStyle] = ("plain",)
+    transaction_styles: tuple[TransactionStyle, ...] = ("plain",)
     """The kinds of handler that `transaction` can serve."""
     batch_transactions: bool = False
     """Whether `transaction` also accepts a sequence of completions, as a trigger with `batch` requires."""

@@ -109,7 +109,7 @@ class DjangoDatabase:
         conflict ends the transaction.
         """
         connection = connections[self._alias]
-        raw = None
+        raw: Any = None
         committed: list[bool] = []
 
         def reset() -> None:

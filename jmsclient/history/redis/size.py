@@ -197,5 +197,12 @@ class GrowthCheck:
             f"history {self._display_name} will grow to about {format_bytes(projected)} at the current rate, but maxmemory is "
             f"{format_bytes(limit)}; raise maxmemory, shorten history_ttl, or set compact=yes in the URL if it is not set"
         )
-        fields = {"history": self._display_name, "projected_bytes": projected, "maxmemory": limit}
-        emit("history", "history_outgrows_memory", text, level=logging.WARNING, **fields)
+        emit(
+            "history",
+            "history_outgrows_memory",
+            text,
+            level=logging.WARNING,
+            history=self._display_name,
+            projected_bytes=projected,
+            maxmemory=limit,
+        )

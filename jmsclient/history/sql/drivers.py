@@ -134,7 +134,9 @@ def _required_settings(driver: str) -> dict[str, Any]:
     if driver == "psycopg":
         psycopg = sys.modules[driver]
         return {"row_factory": psycopg.rows.tuple_row, "cursor_factory": psycopg.Cursor, "prepare_threshold": None}
-    return {"sqlite3": {"row_factory": None, "text_factory": str}, "psycopg2": {"cursor_factory": None}}.get(driver, {})
+    if driver == "sqlite3":
+        return {"row_factory": None, "text_factory": str}
+    return {"cursor_factory": None} if driver == "psycopg2" else {}
 
 
 def _execute(connection: Any, statement: str, values: Sequence[Any]) -> Result:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import Any
 
 import pytest
 
@@ -188,7 +189,7 @@ class EntryChecks:
     def test_completed_entry_cannot_be_claimed_released_renewed_or_parked(self, history: DocumentHistory) -> None:
         history.claim(TRIGGER, "1", token="a")
         history.complete(TRIGGER, "1", token="a")
-        key = {"trigger": TRIGGER, "id": "1"}
+        key: dict[str, Any] = {"trigger": TRIGGER, "id": "1"}
         replies = history.exchange(
             [
                 Claim(**key, token="b", take_over=True),
@@ -314,7 +315,7 @@ class EntryChecks:
         assert (state(history, first), state(history, second)) == (State.PROCESSING, State.COMPLETED)
 
     def test_commands_of_a_group_are_applied_and_answered_in_order(self, history: DocumentHistory) -> None:
-        key = {"trigger": TRIGGER, "id": "1"}
+        key: dict[str, Any] = {"trigger": TRIGGER, "id": "1"}
         replies = history.exchange(
             [
                 Claim(**key, token="a"),

@@ -53,14 +53,16 @@ class OutboxConformanceSuite:
 
     def test_only_the_owners_first_completion_stores_messages(self, history: DocumentHistory) -> None:
         store = _outbox(history)
-        assert store.triggers() == store.destinations(QUEUE.trigger) == store.backlog(QUEUE.trigger) == []
+        assert store.triggers() == store.destinations(QUEUE.trigger) == []
+        assert store.backlog(QUEUE.trigger) == []
         history.claim(QUEUE.trigger, "a", token="mine")
         assert complete(history, "a", "x", "y", "z", token="other").lease_lost
         assert complete(history, "a", "", "k é").done
         assert (store.triggers(), store.destinations(QUEUE.trigger)) == ([QUEUE.trigger], [QUEUE.destination])
         assert drain(store) == [b"a0", b"a1"]
         assert complete(history, "a", "", "k é").done
-        assert drain(store) == store.triggers() == []
+        assert drain(store) == []
+        assert store.triggers() == []
 
     def test_outbox_messages_outlive_their_history_entry(self, history: DocumentHistory) -> None:
         complete(history, "a", "", history_ttl=0.001)
@@ -109,7 +111,8 @@ class OutboxConformanceSuite:
         complete(history, "a", "k")
         assert store.release_due(QUEUE.trigger, 998) == 0
         assert drain(store) == [b"a0"]
-        assert store.destinations(QUEUE.trigger) == store.waiting([QUEUE.trigger]) == store.backlog(QUEUE.trigger) == []
+        assert store.destinations(QUEUE.trigger) == store.waiting([QUEUE.trigger]) == []
+        assert store.backlog(QUEUE.trigger) == []
         assert store.triggers() == [QUEUE.trigger]
         assert store.next_due([QUEUE.trigger, "other"]) == {QUEUE.trigger: pytest.approx(999)}
         assert store.next_due(["other"]) == {}
@@ -161,7 +164,7 @@ class OutboxConformanceSuite:
 
     def test_competing_relays_release_each_message_once(self, history: DocumentHistory) -> None:
         names = [f"m{number}" for number in range(200)]
-        _delay(history, **dict.fromkeys(names, 1000))
+        _delay(history, QUEUE.destination, 0, **dict.fromkeys(names, 1000))
         with ThreadPoolExecutor(3) as pool:
             assert sum(pool.map(_outbox(history).release_due, [QUEUE.trigger] * 3, [2000] * 3)) == 200
         assert drain(_outbox(history)) == [name.encode() for name in names]

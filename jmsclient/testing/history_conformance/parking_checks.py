@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import Any
 
 import pytest
 
@@ -43,7 +44,7 @@ class ParkingChecks:
     @rule("TR-34")
     def test_parked_entry_cannot_be_claimed_released_or_renewed(self, history: DocumentHistory) -> None:
         park(history, "1", "a")
-        key = {"trigger": TRIGGER, "id": "1", "token": "a"}
+        key: dict[str, Any] = {"trigger": TRIGGER, "id": "1", "token": "a"}
         replies = history.exchange([Claim(**key, take_over=True), Release(**key, to=State.RETRYING), Renew(**key)])
         assert [reply.done for reply in replies] == [False] * 3
         assert state(history, "1") is State.IN_DOUBT

@@ -372,7 +372,7 @@ def _plan_argument(
 def _problem(name: str, annotation: Any, element_type: Callable[[Any], Any]) -> str:
     """Return why a parameter cannot be filled, and the most likely remedy."""
     bodies = "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
-    expected = {
+    expected: dict[object, str] = {
         _list_element_type: f"HistoryTransaction, or list[…] of Message, Delivery, {bodies}",
         _set_element_type: f"Delivery, or list[…] of Message, {bodies}",
     }

@@ -203,7 +203,7 @@ class MysqlDialect(Dialect):
             preamble = ()
 
     def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
-        entries = {}
+        entries: dict[Key, StoredEntry] = {}
         for prefix, group in groupby(sorted(set(keys)), lambda key: key[:3]):
             for ids in _parts([key[3] for key in group]):
                 condition = f"namespace = ? AND trigger_id = ? AND source = ? AND id IN ({_repeat('?', ids)})"
@@ -248,7 +248,7 @@ class MysqlDialect(Dialect):
         run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, '') ON DUPLICATE KEY UPDATE boot_id = ''")
 
     def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
-        run(connection, _LOCK_QUEUE, (*key, "")[:3])
+        run(connection, _LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
 
     def lease_queue(self, connection: Any, key: Sequence[str], owner: str, now: float, until: float) -> bool:
         [(holder, held_until)] = run(connection, f"SELECT owner, lease_until FROM jmsclient_outbox_leases WHERE {_QUEUE}", key).rows
