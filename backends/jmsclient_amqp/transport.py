@@ -49,7 +49,7 @@ from jmsclient_amqp.products.profiles import effective_capabilities, select_prof
 from jmsclient_amqp.session import AmqpSession
 
 _PROPERTIES: Final = encode_map(
-    [symbol("product"), text("jmsclient"), symbol("version"), text("0.1"), symbol("platform"), text("Python")]
+    [symbol("product"), text("jmsclient"), symbol("version"), text("0.2"), symbol("platform"), text("Python")]
 )
 _DESIRED_CAPABILITIES: Final = ("sole-connection-for-container", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "SHARED-SUBS")
 

@@ -13,7 +13,7 @@ from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.local.session import EmbeddedSession
 
-PEER = Peer(product="jmsclient-embedded", version="0.1")
+PEER = Peer(product="jmsclient-embedded", version="0.2")
 
 
 class EmbeddedTransport(Transport):
