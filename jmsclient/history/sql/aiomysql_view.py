@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from typing import Any
 
 from jmsclient.history.sql.blocking_views import BlockingView, DriverTraffic, StatementResult
@@ -21,8 +22,8 @@ class AiomysqlView(BlockingView):
 
     @property
     def closed(self) -> bool:
-        reader = self._driver._reader
-        return reader is None or bool(reader.at_eof())
+        reader, writer = self._driver._reader, self._driver._writer
+        return reader is None or writer is None or bool(reader.at_eof() or writer.is_closing())
 
     @property
     def open(self) -> bool:
@@ -47,6 +48,13 @@ class AiomysqlView(BlockingView):
         driver = self._driver
         traffic = DriverTraffic(driver._writer.get_extra_info("socket"))
         driver._read_packet = traffic.tracked(driver._read_packet)
+        say_goodbye = driver.ensure_closed
+
+        async def ensure_closed() -> None:
+            with closing(driver), suppress(OSError, RuntimeError):  # aiomysql leaves a connection open if the goodbye fails
+                await say_goodbye()
+
+        driver.ensure_closed = ensure_closed
         return traffic
 
     async def _execute(self, script: str, values: Sequence[Any]) -> StatementResult:

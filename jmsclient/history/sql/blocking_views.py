@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy.util import greenlet_spawn
 
@@ -18,6 +18,7 @@ from jmsclient.history.sql.loop_pool import LentConnection, LoopPool
 
 _TRAFFIC_KEY = "jmsclient_traffic"
 
+T = TypeVar("T")
 AsyncMethod = Callable[..., Awaitable[Any]]
 
 
@@ -78,7 +79,7 @@ class BlockingView(ABC):
 
     def __init__(self, connection: LentConnection, pool: LoopPool) -> None:
         self._connection = connection
-        self._wait = pool.wait
+        self._pool = pool
         self._adapter = connection.adapter
         self._driver = self._adapter.driver_connection
         if _TRAFFIC_KEY not in connection.info:
@@ -122,6 +123,15 @@ class BlockingView(ABC):
 
         if not self.closed:
             self._wait(roll_back())
+
+    def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the connection's loop. If the connection is closed, raise only the classes in `errors`."""
+        try:
+            return self._pool.wait(coroutine)
+        except Exception as error:
+            if self.closed and not isinstance(error, self.errors):  # uvloop raises RuntimeError for a closed socket
+                raise ConnectionResetError(f"the connection is closed: {error}") from error
+            raise
 
     @abstractmethod
     def _instrument(self) -> DriverTraffic:

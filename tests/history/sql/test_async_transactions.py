@@ -461,6 +461,32 @@ def test_connection_lost_in_a_statement_is_an_outage(shop, swallowed):
 
 @pytest.mark.rule("TR-49")
 @on(DRIVERS)
+def test_connection_reset_on_uvloop_is_an_outage(shop):
+    @shop.trigger()
+    async def book(order: str, transaction: HistoryTransaction):
+        is_first = order not in shop.calls
+        await shop.book(transaction.connection, order)
+        if is_first and order != "in the pool":
+            shop.firewall.reset_connections()
+            await asyncio.sleep(0.1)  # lets the loop notice the reset
+            if order == "in a statement":
+                await shop.query(transaction.connection, "SELECT 1")
+
+    async def main():
+        async with shop.worker:
+            for number, order in enumerate(orders):
+                if order == "in the pool":
+                    shop.firewall.reset_connections()
+                shop.deliver(order)
+                await async_wait_until(lambda number=number: verbs(shop.backend).count(Verb.ACCEPT) > number)
+
+    orders = ["before the commit", "in a statement", "in the pool"]
+    uvloop.run(main())
+    assert (shop.booked, shop.sent(ERRORS)) == (orders, [])
+
+
+@pytest.mark.rule("TR-49")
+@on(DRIVERS)
 def test_database_that_accepts_no_writes_is_an_outage(shop):
     @shop.trigger()
     async def book(order: str, transaction: HistoryTransaction):

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import struct
 import threading
 from urllib.parse import urlsplit
 
@@ -36,6 +37,16 @@ class Firewall:
         """Drop every open connection silently."""
         for dropped in list(self._dropped.values()):
             dropped.set()
+
+    def reset_connections(self):
+        """Send each client a TCP reset, and close its connection to the server."""
+        for (client, server), dropped in list(self._dropped.items()):
+            dropped.set()
+            with contextlib.suppress(OSError):
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                client.shutdown(socket.SHUT_RD)  # ends the forwarding thread's `recv` without telling the client
+            client.close()
+            _close(server)
 
     def _accept(self):
         with contextlib.suppress(OSError):
