@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Coroutine
-from contextlib import closing, suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Self, Unpack
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConfigurationError
@@ -24,6 +24,9 @@ from jmsclient.outbox.records import MessageOptions, new_content, to_record
 from jmsclient.outbox.relay import NO_BROKER, Relay
 from jmsclient.outbox.writer import insert, insert_async
 from jmsclient.settings import read_settings
+
+_clocks: list[Clock] = [SYSTEM_CLOCK]
+"""The last one is the clock of every `Outbox` in this process."""
 
 
 class Outbox:
@@ -134,7 +137,7 @@ class Outbox:
         Raises:
             HistoryUnavailableError: The database failed.
         """
-        return self.store.backlog_with_delayed(APPLICATION, SYSTEM_CLOCK.wall())
+        return self.store.backlog_with_delayed(APPLICATION, _clocks[-1].wall())
 
     def relay(self, connection: Connection) -> Relay:
         """Create a relay that sends this outbox's messages.
@@ -178,10 +181,20 @@ class Outbox:
         self, destination: str | Destination, body: object, key: object, options: MessageOptions
     ) -> tuple[str, tuple[Any, ...]]:
         target = self._destination_settings.resolve(parse_destination(destination))
-        content = new_content(target, body, options)
+        content = new_content(target, body, options, _clocks[-1])
         self._destination_settings.resolve_reply_to(content)
         record = to_record(target, content, key)
         return str(content.properties()["uuid"]), row_values(self.namespace, APPLICATION, record)
+
+
+@contextmanager
+def using_clock(clock: Clock) -> Iterator[None]:
+    """Make every `Outbox` count delays on a test's clock, including those that the application creates out of the test's sight."""
+    _clocks.append(clock)
+    try:
+        yield
+    finally:
+        _clocks.remove(clock)
 
 
 def open_database(url: str, namespace: str) -> DocumentHistory:

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, TypedDict
 from uuid import uuid4
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
 from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
@@ -60,7 +60,7 @@ class MessageOptions(TypedDict, total=False):
     """The delivery delay in seconds, counted from when the message is stored. The relay keeps the message until then."""
 
 
-def new_content(destination: Destination, body: object, options: Mapping[str, Any]) -> PlainContent:
+def new_content(destination: Destination, body: object, options: Mapping[str, Any], clock: Clock = SYSTEM_CLOCK) -> PlainContent:
     """Build a message from `MessageOptions`. Raises TypeError, ConfigurationError or MessageFormatError."""
     for unknown in options.keys() - MessageOptions.__annotations__.keys():
         raise TypeError(f"send() has no argument {unknown}=")
@@ -68,7 +68,7 @@ def new_content(destination: Destination, body: object, options: Mapping[str, An
     kind = options.get("kind")
     message = with_overrides(body, **headers) if isinstance(body, Message) and kind is None else Message(body, kind=kind, **headers)
     send_options = {name: options[name] for name in _SEND_OPTIONS if options.get(name) is not None}
-    return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **send_options)
+    return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=clock.wall(), **send_options)
 
 
 def to_record(destination: Destination, content: PlainContent, key: object, *, store_delays: bool = True) -> Outgoing:

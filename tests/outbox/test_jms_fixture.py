@@ -19,3 +19,14 @@ def test_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, databa
         assert bodies == expected
         jms.stop()
         assert config_of(worker).outbox is outbox
+
+
+def test_delay_counts_from_the_time_that_the_test_has_reached(jms, outbox, database):
+    jms.run(Worker(), outbox=outbox)
+    jms.clock.advance(86400)
+    with database:
+        outbox.send("reminders", "pay", connection=database, delivery_delay=600)
+    jms.settled()
+    assert jms.messages("reminders") == []
+    jms.clock.advance(600)
+    assert jms.receive("reminders").body == "pay"
