@@ -249,7 +249,7 @@ class DocumentHistory(ABC):
         """Count the entries.
 
         Returns:
-            The counts by state name.
+            The counts by state name. The built-in stores count the positions of stream subscriptions under "position".
 
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.

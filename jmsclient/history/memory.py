@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import positions
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, StoredEntry, apply, copy_change
 from jmsclient.history.memory_outbox import MemoryOutbox
@@ -106,7 +107,12 @@ class MemoryHistory(DocumentHistory):
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            return dict(Counter(record.stored.state.value for record in self._records.values() if record.stored.expires_at > now))
+            names = [
+                source if source == positions.SOURCE else record.stored.state.value
+                for (_, source, _), record in self._records.items()
+                if record.stored.expires_at > now
+            ]
+        return dict(Counter(names))
 
     def close(self) -> None:
         with self._lock:

@@ -44,3 +44,11 @@ def test_position_survives_consumers_that_die_before_saving(lease, monkeypatch):
     first.acquire()
     first.save("5")
     assert [lease(owner).acquire() for owner in ("dead", "dead", "alive", "other")] == ["5", "5", "5", None]
+
+
+def test_statistics_count_positions_apart_from_messages(history, lease):
+    saved, unsaved = lease("a"), lease("b", subscription="audit")
+    saved.acquire()
+    saved.release("5")
+    unsaved.acquire()
+    assert history.statistics() == {"position": 2}

@@ -141,6 +141,11 @@ def _entry_prefix(namespace: str, trigger: str, source: str) -> str:
     return f"{PREFIX}:entry:{{{namespace}:{escaped(trigger)}}}:{escaped(source)}:"
 
 
+def source_of(key: bytes) -> str:
+    """Return the id source in the key of a full entry."""
+    return unquote(key.partition(b"}:")[2].partition(b":")[0])
+
+
 def milliseconds(seconds: float) -> int:
     return math.ceil(min(seconds, MAX_DURATION) * 1000)
 

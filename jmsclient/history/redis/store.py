@@ -23,6 +23,7 @@ from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
 from jmsclient.history.entries import Command, CommandBatch, Entry, Release, Reply, State
+from jmsclient.history.positions import SOURCE as POSITION
 from jmsclient.history.redis.compact import CompactionGate, is_bucket, lookup_requests, unexpired
 from jmsclient.history.redis.durability import (
     REDIRECTIONS,
@@ -45,6 +46,7 @@ from jmsclient.history.redis.encoding import (
     is_ready_to_apply,
     is_undecided,
     namespaces_of,
+    source_of,
 )
 from jmsclient.history.redis.notices import RedisNoticeBoard
 from jmsclient.history.redis.outbox import RedisOutbox
@@ -294,7 +296,11 @@ class RedisHistory(DocumentHistory):
                 new_keys = [key for key in keys if key not in seen]  # SCAN may return a key twice
                 seen.update(new_keys)
                 states = self._states(pool, new_keys)
-                counts.update(state.decode() for state in states if isinstance(state, bytes))
+                counts.update(
+                    POSITION if source_of(key) == POSITION else state.decode()
+                    for key, state in zip(new_keys, states, strict=True)
+                    if isinstance(state, bytes)
+                )
                 counts[State.COMPLETED.value] += self._count_compact(pool, list(filter(is_bucket, new_keys)))
         return dict(+counts)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
 
+from jmsclient.history import positions
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.history.entries import Command, Join, Park, State, StoredEntry, copy_change
 
@@ -14,6 +15,8 @@ COLUMNS = (
     "state, token, fencing_token, lease_until, attempt, started_at, updated_at, expires_at, made_over, left_by, "
     "outcome, reason, owner, body_hash, copies, version, decision, decided_by, decided_at"
 )
+COUNTED_STATE = f"CASE WHEN source = '{positions.SOURCE}' THEN '{positions.SOURCE}' ELSE state END"
+"""The name under which `statistics` counts a row."""
 Key = tuple[str, str, str, str]
 """The primary key of an entry: namespace, trigger, source and id."""
 

@@ -16,7 +16,7 @@ from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, St
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces, parked_from_row
+from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces, parked_from_row
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite_connection import SqliteConnection
 from jmsclient.history.sweeper import Sweeper
@@ -120,7 +120,7 @@ class SqliteHistory(DocumentHistory):
     def statistics(self) -> dict[str, int]:
         with self._file.reading() as connection:
             rows = connection.execute(
-                "SELECT state, count(*) FROM entries WHERE namespace = ? AND expires_at > ? GROUP BY state",
+                f"SELECT {COUNTED_STATE}, count(*) FROM entries WHERE namespace = ? AND expires_at > ? GROUP BY 1",  # noqa: S608
                 (self.namespace, self._file.now()),
             ).fetchall()
         return dict(rows)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from jmsclient.history.entries import VERSION
-from jmsclient.history.sql.rows import COLUMNS, RowWriter
+from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, RowWriter
 
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
 ALL_COLUMNS = f"namespace, trigger_id, source, id, {COLUMNS}"
@@ -36,7 +36,8 @@ PURGE = """DELETE FROM jmsclient_entries WHERE (namespace, trigger_id, source, i
     (SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE expires_at <= ? LIMIT ?) AND expires_at <= ?"""
 EXPIRED_LEASES = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
 STATES = (
-    "SELECT state, count(*) FROM jmsclient_entries WHERE namespace = ? AND expires_at > ? AND source <> 'renewal' GROUP BY state"
+    f"SELECT {COUNTED_STATE}, count(*) FROM jmsclient_entries "
+    "WHERE namespace = ? AND expires_at > ? AND source <> 'renewal' GROUP BY 1"
 )
 WRITER = RowWriter(delete=DELETE, write=WRITE, park=PARK, copy=COPY, add=ADD, unpark=UNPARK)
 
