@@ -190,7 +190,8 @@ def retry(
 ) -> int:
     """Requeue dead letters on their original destination. Each is processed again, starting at attempt 1.
 
-    A message from a topic goes only to its own trigger, through the history. One whose origin cannot be trusted needs --to.
+    A message from a topic or a stream subscription goes only to its own trigger, through the history. One whose origin cannot be
+    trusted needs --to.
 
     Stop workers on older jmsclient versions first: they discard retried messages as duplicates. Exits with 1 if a message could
     not be requeued.
@@ -236,7 +237,7 @@ class _TriggerHistory(ExitStack):
         from jmsclient.cli.in_doubt import current_user, open_store
 
         if self._url is None:
-            return "all subscribers of its topic would get it; give --history, so that only its trigger does, or --to"
+            return "all subscribers of its topic or stream would get it; give --history, so that only its trigger does, or --to"
         if self._opened is None:
             store = self.enter_context(open_store(self._url, self._namespace))
             self._opened = store, (scope := HistoryScope(store))

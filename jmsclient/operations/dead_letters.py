@@ -1,7 +1,7 @@
 """Selects dead letters and decides where to replay them (TR-34, TR-45, TR-70).
 
-Republishing a dead letter to its topic would reach every subscriber again. So a dead letter from a topic is instead parked in the
-history and marked New, and only its own trigger runs it.
+Republishing a dead letter to its topic would reach every subscriber again. So a dead letter from a topic, or from a stream
+subscription, is instead parked in the history and marked New, and only its own trigger runs it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from jmsclient.operations.browse import is_missing_queue, properties_of
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import NotAQueueError
-from jmsclient.transport.origin import origin_of
+from jmsclient.transport.origin import Origin, origin_of
 from jmsclient.trigger.execution.dead_letters import (
     ERROR_TYPE,
     FAILED_AT,
@@ -31,6 +31,7 @@ from jmsclient.trigger.execution.dead_letters import (
     ORIGINAL_DESTINATION,
     PUT_BACK,
     REASON,
+    STREAM_SUBSCRIPTION,
     TRIGGER,
     dead_letter_id,
     failed_run,
@@ -133,7 +134,7 @@ class RetryResult:
 class DeadLetterRetry:
     """Requeues dead letters on their original destinations, or on `target` if it is set.
 
-    `to_trigger` parks a message from a topic for its trigger. It returns None on success, or the reason for the failure.
+    `to_trigger` parks a message from a topic or stream for its trigger. It returns None on success, or the reason for the failure.
     """
 
     letters: DeadLetterQueue
@@ -152,9 +153,14 @@ class DeadLetterRetry:
         groups: dict[Destination, list[Message]] = {}
         for message in messages:
             try:
-                groups.setdefault(self.target or self.letters.origin_of(message).destination, []).append(message)
+                origin = Origin(self.target, by_worker=False) if self.target else self.letters.origin_of(message)
             except JmsClientError as error:
                 yield RetryResult(message, problem=f"{error}; {self.advice}")
+                continue
+            if origin.by_worker and properties_of(message).get(STREAM_SUBSCRIPTION):
+                yield RetryResult(message, problem=self._retry_for_trigger(message))
+            else:
+                groups.setdefault(origin.destination, []).append(message)
         for target, group in groups.items():
             for start in range(0, len(group), TRANSACTION_SIZE):
                 yield from self._requeue(group[start : start + TRANSACTION_SIZE], target)
@@ -191,6 +197,15 @@ class DeadLetterRetry:
                 return f"a copy was published, but {error}; once it has arrived, use {command_line('dead-letters drop')}"
             if not self.letters.origin_of(message).by_worker:
                 return f"the broker moved it here, and {error}; {self.advice}"
+        except ConnectionLostError:
+            raise
+        except JmsClientError as failure:
+            return str(failure)
+        return self._retry_for_trigger(message)
+
+    def _retry_for_trigger(self, message: Message) -> str | None:
+        """Park a message for its trigger, and delete the dead letter. Return None on success, or the reason for the failure."""
+        try:
             if (problem := self.to_trigger(message)) is None:
                 self.letters.drop([message])
         except (ConnectionLostError, HistoryUnavailableError):

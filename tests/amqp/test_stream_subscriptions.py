@@ -12,13 +12,15 @@ from collections import Counter
 
 import pytest
 
-from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient import Queue, Retry, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.positions import SOURCE
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from tests.support.amqp.rabbitmq import channel_to, texts
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -195,6 +197,36 @@ def test_position_advances_between_transactions_on_sqlite(url, stream, send, tmp
         with worker:
             wait_until(lambda: len(positions) == 40)
     assert len(set(positions)) > 5
+
+
+def test_retried_dead_letter_runs_in_its_own_subscription_only(url, stream, subscriber, send, history, ran):
+    failures, errors = [ValueError("not now")], f"{stream}.errors"
+
+    def fail_once(body):
+        if failures:
+            raise failures.pop()
+
+    with subscriber(handler=fail_once, error_destination=errors), connect(url) as connection:
+        send("ab")
+        wait_until(lambda: ran == ["b"])
+        with DeadLetterQueue(connection, Queue(errors)) as letters:
+            retry = DeadLetterRetry(letters=letters, to_trigger=lambda message: park_for_trigger(history, message, "tester"))
+            results = list(retry.run(wait_until(lambda: letters.find(lambda _: True, None))))
+        assert [(result.target, result.problem) for result in results] == [(None, None)]
+        wait_until(lambda: ran == ["b", "a"])
+        send("c")
+        reader = connection.create_session().create_consumer(f"{stream}?offset=first")
+        assert [reader.receive(TIMEOUT).body for _ in range(3)] == [b"a", b"b", b"c"]
+
+
+def test_start_of_a_segment_is_no_gap(url, stream, subscriber, send, ran, emitted):
+    with channel_to(url) as channel:
+        channel.queue_delete(stream)
+        channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream", "x-stream-max-segment-size-bytes": 1000})
+    with subscriber():
+        send(f"{number:500}" for number in range(10))
+        wait_until(lambda: len(ran) == 10)
+    assert not texts(emitted, "stream_position")
 
 
 def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, emitted):

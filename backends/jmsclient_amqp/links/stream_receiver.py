@@ -97,8 +97,9 @@ class StreamReceiver(RedeliveringReceiver):
         expected, self._expected_offset = self._expected_offset, offset + 1
         if expected is None:
             return
-        # The broker's own tracking records also use offsets, so the count is an upper limit.
-        if offset > expected and (missed := position.skip(range(expected, offset))):
+        # The broker's own tracking records also use offsets, so the count is an upper limit. One of them starts each segment.
+        starts_segment = position.last is not None and position.last[0] + 1 == expected == offset - 1
+        if offset > expected and not starts_segment and (missed := position.skip(range(expected, offset))):
             self._warn(
                 f"did not get offsets {expected} to {offset - 1}, missing up to {missed} messages; retention may have removed them"
             )

@@ -91,7 +91,9 @@ def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> s
     for history in deployment.histories().values():
         if history.durable and history_key is not None and history.lookup_many(trigger, [history_key])[0] is not None:
             return park_for_trigger(history, message, by)
-    return f"it came from a topic, and this worker has no durable history for it; use {command_line('dead-letters retry')}"
+    return (
+        f"it came from a topic or stream, and this worker has no durable history for it; use {command_line('dead-letters retry')}"
+    )
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

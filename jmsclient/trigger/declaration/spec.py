@@ -241,7 +241,7 @@ class Declaration:
                 f"{subject} needs a topic, such as 'topic:///{self.destination.name}', or a stream with an offset; "
                 "a queue keeps its messages without a subscription"
             )
-        if self.history is None and any(source.offset is not None for source in self.destinations):
+        if self.history is None and self.has_stream_subscription:
             raise ConfigurationError(f"{subject} stores its position in a stream in the history; set history='sqlite:FILE'")
 
     def _check_topic(self) -> None:
@@ -280,6 +280,11 @@ class Declaration:
     def destinations(self) -> tuple[Destination, ...]:
         """All destinations that the trigger consumes."""
         return (self.destination,) if self.join is None else self.join.destinations
+
+    @property
+    def has_stream_subscription(self) -> bool:
+        """Whether the trigger stores its position in a stream."""
+        return self.subscription is not None and any(source.offset is not None for source in self.destinations)
 
     @property
     def subscriptions(self) -> dict[Topic, str]:

@@ -36,6 +36,8 @@ DELIVERIES = "JMS_jmsclient_deliveries"
 FAILED_AT = origin.FAILED_AT
 FAILED_RUN = "JMS_jmsclient_failed_run"
 """The property with the history token of the failed run. The token identifies a dead letter that is requeued later (TR-70)."""
+STREAM_SUBSCRIPTION = "JMS_jmsclient_stream_subscription"
+"""The property that names the failed trigger's subscription, if it is to a stream. The address of a stream looks like a queue's."""
 PUT_BACK = "put_back"
 """The reason stored with a parked copy of a requeued dead letter."""
 MAX_ERROR_LENGTH = 500

@@ -37,6 +37,7 @@ from jmsclient.trigger.execution.dead_letters import (
     KEY,
     MAX_ERROR_LENGTH,
     REASON,
+    STREAM_SUBSCRIPTION,
     TRIGGER,
     failure_properties,
 )
@@ -407,6 +408,10 @@ class Disposal:
         # Clear the business key property that an earlier failure left on the message.
         elif address is not None and KEY in readable(item.arrival.content).properties():
             properties[KEY] = ""
+        if self._declaration.durable and self._declaration.has_stream_subscription:
+            properties[STREAM_SUBSCRIPTION] = self._declaration.subscription
+        elif address is not None and STREAM_SUBSCRIPTION in readable(item.arrival.content).properties():
+            properties[STREAM_SUBSCRIPTION] = ""
         return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
 
     def _report_parked(self, item: WorkItem, reason: str) -> None:
