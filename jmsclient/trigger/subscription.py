@@ -59,13 +59,15 @@ def transport_for(spec: ReceiverSpec, transport: Transport, urls: FailoverUrls |
 
 def check_unique_subscriptions(declarations: Iterable[Declaration]) -> None:
     """Raise ConfigurationError if two triggers have the same subscription, because each would get only some of its messages."""
-    owners: dict[str, str] = {}
+    owners: dict[tuple[str, str | None], str] = {}  # by subscription and stream, because each stream has its own position
     for declaration in declarations:
-        for name in declaration.subscriptions.values():
-            if (owner := owners.setdefault(name, declaration.name)) != declaration.name:
+        streams = [source.address for source in declaration.destinations if source.offset is not None]
+        positions = [(declaration.subscription, stream) for stream in streams if declaration.subscription is not None]
+        for name, stream in (*((name, None) for name in declaration.subscriptions.values()), *positions):
+            if (owner := owners.setdefault((name, stream), declaration.name)) != declaration.name:
                 raise ConfigurationError(
                     f"triggers {owner!r} and {declaration.name!r} both have subscription={name!r}; give each its own, "
-                    "because a subscription has one topic and delivers each message once"
+                    "because a subscription has one topic or stream and delivers each message once"
                 )
 
 

@@ -18,8 +18,10 @@ from jmsclient.transport.subscriptions import unsubscribe_command
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.subscription import subscriptions_of
 
-TRIGGERS, BROKER_NAMES = "subscribed_triggers.1", "subscription_names.1"
-"""The subjects of the notices. One maps subscriptions to their triggers, and the other to their names on the broker."""
+TRIGGERS, REPLACED, BROKER_NAMES = "subscribed_triggers.1", "replaced_subscriptions.1", "subscription_names.1"
+"""The subjects of the notices. They map current and replaced subscriptions to their triggers, and subscriptions to their names on
+the broker.
+"""
 TTL = 3 * 365 * 86400.0
 
 
@@ -30,28 +32,42 @@ def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *
         ConfigurationError: The trigger has its default name, and the history knows that name with another subscription.
     """
     board = None if declaration.history is None else declaration.history.notices
-    if board is None or not declaration.subscriptions:
+    if board is None or declaration.subscription is None:
         return
     with suppress(HistoryUnavailableError):
-        _record_trigger(board, declaration.name, str(declaration.subscription), has_default_name=has_default_name)
+        _record_trigger(board, declaration, has_default_name=has_default_name)
         if not capabilities.verifies_subscriptions:
             _record_broker_names(board, declaration, capabilities)
 
 
-def _record_trigger(board: NoticeBoard, trigger: str, subscription: str, *, has_default_name: bool) -> None:
+def _record_trigger(board: NoticeBoard, declaration: Declaration, *, has_default_name: bool) -> None:
+    trigger, subscription = declaration.name, str(declaration.subscription)
     # Post before reading, so that of two services that start together at least one sees the other.
     board.post(TRIGGERS, subscription, trigger, TTL)
-    for other in [notice.name for notice in board.read(TRIGGERS) if notice.text == trigger and notice.name != subscription]:
+    for other in sorted(_subscriptions(board, TRIGGERS, trigger) - {subscription}):
+        replaced = _subscriptions(board, REPLACED, trigger)
+        subject = f"trigger {display_name(trigger)!r} has subscription={subscription!r}"
+        if subscription in replaced:  # the old version must be able to restart, to finish its backlog
+            _warn(trigger, f"{subject}, which {other!r} has replaced; a message that both subscriptions get runs once")
+            continue
         conflict = (
-            f"trigger {display_name(trigger)!r} has subscription={subscription!r}, "
-            f"but its history knows it with subscription={other!r}. "
+            f"{subject}, but its history knows it with subscription={other!r}. "
             "If that is another service, give each its own Worker(name=…), or each message runs in only one of them. "
             f"If {subscription!r} replaces {other!r}"
         )
-        board.post(TRIGGERS, subscription if has_default_name else other, "", 0.0)
-        if has_default_name:
+        if has_default_name and other not in replaced:
+            board.post(TRIGGERS, subscription, "", 0.0)
             raise ConfigurationError(f"{conflict}, confirm that with name={trigger!r}")
-        _warn(trigger, f"{conflict}, the old one collects messages until you unsubscribe it")
+        board.post(REPLACED, other, trigger, TTL)
+        board.post(TRIGGERS, other, "", 0.0)
+        if declaration.subscriptions:
+            _warn(trigger, f"{conflict}, the old one collects messages until you unsubscribe it")
+        else:
+            _warn(trigger, f"{conflict}, the messages that the trigger has completed are Duplicates")
+
+
+def _subscriptions(board: NoticeBoard, subject: str, trigger: str) -> set[str]:
+    return {notice.name for notice in board.read(subject) if notice.text == trigger}
 
 
 def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilities: Capabilities) -> None:

@@ -191,6 +191,32 @@ def test_two_services_cannot_share_a_default_trigger_name_in_one_history(tmp_pat
     (warning,) = start_and_stop("billing-2", name=ORDERS)
     assert "the old one collects messages" in warning
     assert start_and_stop("billing-2") == [warning]
+    assert "which 'billing-2' has replaced" in start_and_stop("billing")[-1]  # the old version restarts to finish its backlog
+    assert start_and_stop("billing-2")[-1] == warning
+
+
+def ignore(body: str):
+    pass
+
+
+def test_two_services_on_one_stream_cannot_share_a_default_trigger_name(tmp_path):
+    def start_and_stop(subscription):
+        worker = Worker("embedded:", history=f"sqlite:{tmp_path / 'history.db'}")
+        worker.trigger("events?offset=first", subscription=subscription)(ignore)
+        with worker:
+            pass
+
+    start_and_stop("billing")
+    with pytest.raises(ConfigurationError, match="knows it with subscription='billing'"):
+        start_and_stop("shipping")
+
+
+def test_two_triggers_cannot_share_the_position_in_a_stream():
+    worker = Worker("embedded:", history="memory:")
+    for name in ("book", "audit"):
+        worker.trigger("events?offset=first", subscription="billing", name=name)(ignore)
+    with pytest.raises(ConfigurationError, match="both have subscription='billing'"):
+        worker.start()
 
 
 def test_crash_everywhere_covers_a_subscription(jms):

@@ -217,7 +217,8 @@ class Topics:
         """Delete a durable subscription. Raises IllegalStateError if it is in use, or InvalidDestinationError if it is unknown."""
         subscription = self._find(client_id, name, durable=True)
         if subscription is None:
-            raise InvalidDestinationError(f"there is no durable subscription {name!r} of client identifier {client_id!r}")
+            owner = "" if client_id is None else f" of client identifier {client_id!r}"
+            raise InvalidDestinationError(f"there is no durable subscription {name!r}{owner}")
         if subscription.dispatch_queue.consumers:
             raise IllegalStateError(f"durable subscription {name!r} has a consumer; close that first")
         if subscription.dispatch_queue.queue.is_held:
