@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import os
+import shlex
 from functools import partial
 
 import pytest
@@ -17,6 +18,7 @@ from shop.models import Invoice, Order
 from jmsclient import ConfigurationError, Delivery, Middleware, TransientError
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, outbox
 from jmsclient.history import HistoryTransaction
+from jmsclient.trigger.policies.in_doubt_text import instructions
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -265,6 +267,17 @@ def test_fixture_refuses_a_real_database_and_an_open_transaction(jms, monkeypatc
 def test_config_shows_the_history_alias(capsys):
     call_command("jmsclient", "config")
     assert "django:default" in capsys.readouterr().out
+
+
+def test_logged_in_doubt_command_works_when_pasted(capsys):
+    with DjangoHistory(namespace="other") as history:
+        history.park("queue:///in", "7", source="uuid", token="t", envelope=b"", reason="abandoned")
+        logged = instructions(history, "queue:///in", "7", "abandoned").split("`")[1]
+        python, script, *arguments = shlex.split(logged.replace(" show ", " decide --duplicate "))
+        assert (python, script) == ("python", "manage.py")
+        call_command(*arguments)
+        assert history.in_doubt() == []
+    assert "in 7: duplicate" in capsys.readouterr().out
 
 
 class ArchiveRouter:

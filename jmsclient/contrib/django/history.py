@@ -31,6 +31,7 @@ class DjangoHistory(SqlHistory):
         self._using = using
         self._django = DjangoDatabase(using)
         super().__init__(self._django, create=False, **options)
+        self.display_url = f"django:{using}"
 
     @contextmanager
     def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
