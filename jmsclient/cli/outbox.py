@@ -23,6 +23,7 @@ from jmsclient.cli.suggestions import suggest
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
+from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
@@ -85,13 +86,13 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         connector.stop()
         listener.wakeup.wake()
 
-    with _open_outbox(database, namespace) as store, Signals(stop):
+    with _open_database(database, namespace) as (history, store), Signals(stop):
         try:
             transport = connector.connect_with_retries(lambda: None)
         except StoppedEarly:
             return 0
         try:
-            with Relay(store, transport, None, on_failed=listener.wakeup.wake) as relay:
+            with Relay(store, transport, None, on_failed=listener.wakeup.wake, database=history) as relay:
                 echo(f"relaying the outbox of namespace {namespace}", err=True)
                 with suppress(HistoryUnavailableError):  # the relay reports an outage and waits until it ends
                     _print_other_namespaces(store)
@@ -256,6 +257,12 @@ def _select(store: OutboxStore, uuids: tuple[str, ...], destination: str | None,
 
 @contextmanager
 def _open_outbox(url: str | None, namespace: str) -> Iterator[OutboxStore]:
+    with _open_database(url, namespace) as (_, store):
+        yield store
+
+
+@contextmanager
+def _open_database(url: str | None, namespace: str) -> Iterator[tuple[DocumentHistory, OutboxStore]]:
     if not url:
         raise ConfigurationError("outbox needs a database: give --database, such as postgresql://HOST/shop or sqlite:shop.db")
     scheme, _, path = url.partition(":")
@@ -264,7 +271,7 @@ def _open_outbox(url: str | None, namespace: str) -> Iterator[OutboxStore]:
     with open_database(url, namespace) as history:
         if history.outbox is None or not history.durable:
             raise ConfigurationError(f"--database {redact(url)!r} has no outbox that another process can read")
-        yield history.outbox
+        yield history, history.outbox
 
 
 def _describe_backlog(store: OutboxStore, backlog: OutboxBacklog, form: str) -> dict[str, Any]:

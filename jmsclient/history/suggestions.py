@@ -26,19 +26,26 @@ def entry_command(words: str, history: DocumentHistory, trigger: str, entry_id: 
     return f"`{command_line(' '.join([words, *arguments]))}`{note}"
 
 
+def outbox_command(words: str, database: DocumentHistory) -> str:
+    """Return a command about the outbox in a database, in the same form as `entry_command`."""
+    url, note = _url_argument(database.display_url, "database")
+    arguments = ["--namespace", quote_argument(database.namespace, "NAMESPACE"), *(("--database", url) if url else ())]
+    return f"`{command_line(' '.join([words, *arguments]))}`{note}"
+
+
 def trust_command(display_url: str | None) -> str:
     """Return the command that declares a history complete, in the same form as `entry_command`."""
     url, note = _url_argument(display_url)
     return f"`{command_line(f'history trust {url}'.rstrip())}`{note}"
 
 
-def _url_argument(display_url: str | None) -> tuple[str, str]:
+def _url_argument(display_url: str | None, noun: str = "history") -> tuple[str, str]:
     """Return the quoted URL for a command, and a note for the reader. The URL is empty if the command must use the settings."""
     if display_url is None:
-        return "URL", " with the history's URL"
+        return "URL", f" with the {noun}'s URL"
     if HIDDEN not in display_url:
         return quote_argument(display_url, "URL"), ""
     with suppress(ConfigurationError):
         if redact(read_settings()["history"] or "", details=False) == display_url:
             return "", " in the worker's environment"
-    return quote_argument(display_url, "URL"), " with the history's credentials"
+    return quote_argument(display_url, "URL"), f" with the {noun}'s credentials"

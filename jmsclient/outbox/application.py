@@ -153,14 +153,20 @@ class Outbox:
         """
         if core_of(connection).is_fallback:
             raise ConfigurationError(NO_BROKER)
-        return Relay(self.store, core_of(connection).transport, APPLICATION)
+        return Relay(self.store, core_of(connection).transport, APPLICATION, database=self.history)
+
+    @property
+    def history(self) -> DocumentHistory:
+        """The opened database (not for applications)."""
+        if self._history is None:
+            raise ConfigurationError("this Outbox can only send: pass its database, as in Outbox('postgresql://…')")
+        return self._history
 
     @property
     def store(self) -> OutboxStore:
         """The store that holds the messages (not for applications)."""
-        if self._history is None or self._history.outbox is None:
-            raise ConfigurationError("this Outbox can only send: pass its database, as in Outbox('postgresql://…')")
-        return self._history.outbox
+        assert self.history.outbox is not None
+        return self.history.outbox
 
     def close(self) -> None:
         """Close the database connections that the outbox opened."""
@@ -202,7 +208,9 @@ def open_database(url: str, namespace: str) -> DocumentHistory:
     scheme, _, path = url.partition(":")
     path = path.removeprefix("//")
     if scheme.lower() == "sqlite" and path not in ("", ":memory:") and not _is_history_file(Path(path)):
-        return SqlHistory(partial(sqlite3.connect, Path(path).absolute()), namespace=namespace)
+        database = SqlHistory(partial(sqlite3.connect, Path(path).absolute()), namespace=namespace)
+        database.display_url = f"sqlite:{Path(path).absolute()}"
+        return database
     return open_history(url, namespace=namespace)
 
 

@@ -13,8 +13,9 @@ from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, describe_error
 from jmsclient.events import emit
-from jmsclient.history.contract import new_token
+from jmsclient.history.contract import DocumentHistory, new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
+from jmsclient.history.suggestions import outbox_command
 from jmsclient.outbox.monitor import OutboxMonitor
 from jmsclient.outbox.sender import BatchResult, BatchSender
 from jmsclient.outbox.spellings import SpellingOrder
@@ -50,6 +51,7 @@ class Relay:
         clock: Clock = SYSTEM_CLOCK,
         on_failed: Callable[[], None] = lambda: None,
         monitor: OutboxMonitor | None = None,
+        database: DocumentHistory | None = None,
     ) -> None:
         self.store = store
         self.trigger = trigger
@@ -64,6 +66,8 @@ class Relay:
         """The triggers that are known to use this relay (not for applications)."""
         self.monitor = monitor or OutboxMonitor(store, clock, POLL_INTERVAL, RETRY_INTERVAL)
         """The monitor that polls the store, which several relays may share (not for applications)."""
+        self._database = database
+        """The database that holds `store`, if known. Suggested commands name it."""
         self._transport = transport
         self._clock = clock
         self._on_failed = on_failed
@@ -292,7 +296,8 @@ class Relay:
         self.store.settle(queue, self._owner, result.sent, result.refused)
         self._unsettled = None
         if result.refused:
-            text = _refusal_text(result)
+            command = command_line("outbox list") if self._database is None else outbox_command("outbox list", self._database)
+            text = f"{_refusal_text(result)}; run {command}"
             emit("outbox", "outbox_refused", text, level=logging.ERROR, trigger=queue.trigger, destination=queue.destination)
 
 
@@ -300,4 +305,4 @@ def _refusal_text(result: BatchResult) -> str:
     """Describe the refusals of a batch by the first of them, whose reason names the same destination."""
     (position, reason), count = next(iter(result.refused.items())), len(result.refused)
     subject = "1 outbox message was refused. It" if count == 1 else f"{count} outbox messages were refused. The first"
-    return with_display_names(f"{subject} is for {result.destinations[position]}: {reason}; see {command_line('outbox list')}")
+    return with_display_names(f"{subject} is for {result.destinations[position]}: {reason}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jmsclient.clock import Clock
-from jmsclient.history.outbox import OutboxStore
+from jmsclient.history.contract import DocumentHistory
 from jmsclient.outbox.relay import Relay
 from jmsclient.transport.contract import Transport
 
@@ -13,10 +13,16 @@ from jmsclient.transport.contract import Transport
 class Relays(dict[str, Relay]):
     """The running outbox relays by trigger name. Relays that use the same store share one `monitor`."""
 
-    def start(self, store: OutboxStore, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]) -> Relay:
+    def start(
+        self, database: DocumentHistory, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]
+    ) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
+        store = database.outbox
+        assert store is not None
         monitor = next((other.monitor for other in self.values() if other.store is store), None)
-        relay = self[trigger] = Relay(store, transport, trigger, clock=clock, on_failed=on_failed, monitor=monitor)
+        relay = self[trigger] = Relay(
+            store, transport, trigger, clock=clock, on_failed=on_failed, monitor=monitor, database=database
+        )
         relay.start()
         return relay
 

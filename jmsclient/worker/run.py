@@ -25,7 +25,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit, logger_of
 from jmsclient.exporters.journal import SharedJournal
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.history.outbox import APPLICATION, OutboxStore
+from jmsclient.history.outbox import APPLICATION
 from jmsclient.history.owner import this_process
 from jmsclient.history.registry import open_history
 from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
@@ -190,7 +190,7 @@ class WorkerRun:
         if not settings["url"] and (config.outbox is not None or any(durable_outboxes)):
             raise ConfigurationError(NO_BROKER)
         if config.outbox is not None:  # read only now, because the lifespan may have set the outbox
-            self._start_relay(config.outbox.store, APPLICATION)
+            self._start_relay(config.outbox.history, APPLICATION)
         for declaration in declarations:
             if self._start_cancelled():
                 raise StoppedEarly
@@ -291,7 +291,7 @@ class WorkerRun:
 
     def _start_trigger(self, declaration: Declaration) -> None:
         if declaration.outbox and declaration.history is not None and declaration.history.outbox is not None:
-            declaration = replace(declaration, relay=self._start_relay(declaration.history.outbox, declaration.name))
+            declaration = replace(declaration, relay=self._start_relay(declaration.history, declaration.name))
         assert self.transport is not None
         has_default_name = self._config.definitions[declaration.name].has_default_name
         record_subscriptions(declaration, self.transport.capabilities, has_default_name=has_default_name)
@@ -309,9 +309,9 @@ class WorkerRun:
             urls=self._urls,
         )
 
-    def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:
+    def _start_relay(self, database: DocumentHistory, trigger: str) -> Relay:
         assert self.transport is not None
-        return self.relays.start(store, trigger, self.transport, self._clock, self._wakeup.wake)
+        return self.relays.start(database, trigger, self.transport, self._clock, self._wakeup.wake)
 
     # -- running ----------------------------------------------------------------------------------------------------
 

@@ -1,6 +1,7 @@
 """Tests the relay and the `outbox` commands with refused messages, outages and competing relays."""
 
 import json
+import shlex
 import subprocess
 import sys
 import time
@@ -176,6 +177,19 @@ def refuse(outbox):
             outbox.store.settle(queue, "relay", [row[0] for row in outbox.store.take(queue, "relay", 60)], {})
 
     return refuse
+
+
+def test_logged_command_finds_a_refused_message_when_pasted(database_url, database, broker, monkeypatch, caplog, capsys):
+    monkeypatch.setattr(relay.BatchSender, "send", lambda *_: relay.BatchResult(refused={1: "too large"}, destinations={1: "q"}))
+    with Outbox(database_url, namespace="web shop") as outbox:
+        outbox.create_tables()
+        with database:
+            uuid = outbox.send("q", "a", connection=database)
+        with outbox.relay(broker):
+            wait_until(lambda: "was refused" in caplog.text)
+    (line,) = (line for line in caplog.messages if "was refused" in line)
+    assert main(shlex.split(line.split("`")[1].replace("\\", "/"))[1:]) == 0
+    assert uuid in capsys.readouterr().out
 
 
 def test_retry_to_another_destination_takes_the_held_messages_along_in_order(outbox, store, refuse, command, broker, receive):
