@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
+from itertools import compress
 
 from rich.console import Group, RenderableType
 from rich.styled import Styled
@@ -20,18 +21,27 @@ MIN_CHART_SCALE = 60
 """The minimum message count at the top of a chart, so that the chart of a quiet queue looks flat."""
 LEVELS = {"wrong": ("✖ ", "bold red"), "look": ("▲ ", "bold yellow")}
 _TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state")
+_DESTINATION_COLUMNS = {
+    "destination": None,
+    "10 minutes": "messages_current",
+    "waiting": None,
+    "in/s": "messages_received",
+    "out/s": "messages_received",
+    "in flight": "messages_pending",
+    "in-flight detail": "messages_pending",
+}
+"""Each column's heading, and the statistic that it needs from the broker."""
 
 
 def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     """Render the overview. `stale` dims it and adds a warning that the console has stopped responding."""
     now, time_of_day = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
-    destinations = ("destination", "10 minutes", "waiting", "in/s", "out/s", "in flight", "in-flight detail")
     triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")
     view = Group(
         Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {time_of_day}"), "dim")),
         Text(printable(overview["summary"])),
         *(_problem_line(row, now) for row in overview["problems"]),
-        _table(destinations, map(_destination_row, overview["destinations"]["items"])),
+        _destinations_table(overview["destinations"]["items"]),
         _table(triggers, (_trigger_row(row, now) for row in overview["triggers"])),
         _table(("worker", "state", "up", "running"), map(_worker_row, overview["workers"])),
         _table(
@@ -66,6 +76,18 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
     for row in rows:
         table.add_row(*(Text(printable(cell)) for cell in row))
     return Group("", table) if table.rows else Group()
+
+
+def _destinations_table(destinations: Sequence[Json]) -> Group:
+    """Render the destinations, without the columns for which the broker has no statistic."""
+    # A destination that was never used has zeros for every statistic, so only the others show what the broker reports.
+    measured = [destination for destination in destinations if destination.get("exists", True)]
+    shown = [
+        statistic is None or not measured or any(destination[statistic] is not None for destination in measured)
+        for statistic in _DESTINATION_COLUMNS.values()
+    ]
+    rows = (list(compress(_destination_row(destination), shown)) for destination in destinations)
+    return _table(list(compress(_DESTINATION_COLUMNS, shown)), rows)
 
 
 def _destination_row(destination: Json) -> list[str]:

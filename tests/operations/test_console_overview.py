@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import logging
 import threading
@@ -12,9 +13,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.console import Console
 
 from jmsclient import DestinationStatistics, HistoryUnavailableError, Retry, Worker, connect
 from jmsclient.cli.main import main
+from jmsclient.cli.top_view import render_overview
 from jmsclient.events import is_event_enabled
 from jmsclient.history.notices import HEARTBEATS
 from jmsclient.operations.console.deployment import Deployment
@@ -185,6 +188,22 @@ def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
     assert (row["chart"]["waiting"][-3:], row["rate_in"]) == ((400, None, 0), None)
     row["blocked_senders"] = 1
     assert titles(7, 0, 0) == ["orders is full"]
+
+
+@pytest.mark.rule("OP-9")
+def test_top_omits_the_columns_that_the_broker_does_not_report(shop: Shop) -> None:
+    def headings(overview: dict[str, Any]) -> list[str]:
+        screen = Console(width=200, file=io.StringIO(), record=True)
+        screen.print(render_overview(overview))
+        return next(line for line in screen.export_text().splitlines() if line.startswith("destination")).split()
+
+    shop.make_in_doubt("order-1")
+    shop.wait_for_problem("In Doubt")
+    overview = shop.get("now")
+    assert {"waiting", "in/s", "in-flight"} <= set(headings(overview))
+    for destination in overview["destinations"]["items"]:
+        destination.update(exists=True, messages_current=1, messages_received=None, messages_pending=None)
+    assert headings(overview) == ["destination", "10", "minutes", "waiting"]
 
 
 @pytest.mark.rule("OP-9")
