@@ -55,7 +55,7 @@ def overridden_by_code(worker: Worker) -> list[str]:
     rows: list[dict[str, Any]] = _worker_rows(worker, TriggerTables())
     warnings = [
         f"{override['from']} is ignored, because {with_display_names(row['from'])} sets {row['setting']}"
-        + ("" if row["value"] in (None, HIDDEN) else f" to {row['value']}")
+        + ("" if row["value"] in (None, HIDDEN) else f" to {display_name(str(row['value']))}")
         for row in rows
         if row["from"].startswith(("the module", "trigger "))
         for override in row.get("overrides", ())
@@ -95,8 +95,10 @@ def _cells(row: dict[str, Any]) -> list[str]:
     if row["trigger"] is not None and not origin.startswith("trigger "):
         origin += f", for trigger {display_name(row['trigger'])!r}"
     for override in row.get("overrides", ()):
-        origin += f"; overrides {override['from']}" + ("" if override["value"] is None else f" ({override['value']})")
-    return [row["setting"], "-" if row["value"] is None else str(row["value"]), origin]
+        origin += f"; overrides {override['from']}" + (
+            "" if override["value"] is None else f" ({display_name(str(override['value']))})"
+        )
+    return [row["setting"], "-" if row["value"] is None else display_name(str(row["value"])), origin]
 
 
 def _display_value(name: str, value: object) -> object:

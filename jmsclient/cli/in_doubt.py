@@ -109,7 +109,7 @@ def show_parked(
     if form == "json":
         print_json_lines([details | {"outgoing": outgoing} if outgoing else details])
         return
-    print_fields(details | {"trigger": with_display_names(parked.trigger)})
+    print_fields(details)
     for number, fields in enumerate(outgoing, 1):
         echo("", f"unconfirmed outgoing message {number} of {len(outgoing)}")
         print_fields(fields)

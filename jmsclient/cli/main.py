@@ -8,6 +8,7 @@ interruption.
 from __future__ import annotations
 
 import importlib
+import sys
 from collections.abc import Sequence
 
 import click
@@ -107,8 +108,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except JmsClientError as failure:
         print_error(f"{type(failure).__name__}: {failure}")
         return FAILED
-    except (click.Abort, KeyboardInterrupt):
-        print_error("interrupted")
+    except (click.Abort, KeyboardInterrupt) as interruption:
+        is_unanswered = isinstance(interruption.__context__, EOFError) and not sys.stdin.isatty()
+        print_error("stdin has no answer, so nothing was changed; add --yes to confirm" if is_unanswered else "interrupted")
         return INTERRUPTED
     return result if isinstance(result, int) else DONE
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from jmsclient.cli.output import echo, format_json
+from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.operations.browse import TIME_HEADERS, fields_of, unparsed_body, valid_timestamp
 from jmsclient.trigger.execution.dead_letters import FAILED_AT
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 PROPERTY_PREFIX = "JMS_jmsclient_"
+_NAME_FIELDS = ("destination", "reply_to", "trigger")
+_NAME_PROPERTIES = (f"{PROPERTY_PREFIX}original_destination", f"{PROPERTY_PREFIX}trigger")
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format",
@@ -43,13 +46,21 @@ def print_fields(fields: Mapping[str, Any]) -> None:
         if name == "properties":
             echo(name)
             for key, property_value in value.items():
-                _print_field(f"  {key.removeprefix(PROPERTY_PREFIX)}", property_value, is_time=key == FAILED_AT)
+                shown = _readable(property_value, is_time=key == FAILED_AT, is_name=key in _NAME_PROPERTIES)
+                _print_field(f"  {key.removeprefix(PROPERTY_PREFIX)}", shown)
         else:
-            _print_field(name, value, is_time=name in TIME_HEADERS)
+            _print_field(name, _readable(value, is_time=name in TIME_HEADERS, is_name=name in _NAME_FIELDS))
 
 
-def _print_field(name: str, value: object, *, is_time: bool) -> None:
-    text = "-" if value is None else (is_time and local_time(value)) or _text_of(value)
+def _readable(value: object, *, is_time: bool, is_name: bool) -> str:
+    if value is None:
+        return "-"
+    if is_name and isinstance(value, str):
+        return display_name(value)
+    return (is_time and local_time(value)) or _text_of(value)
+
+
+def _print_field(name: str, text: str) -> None:
     echo(*(f"{name if number == 0 else '':<23} {line}" for number, line in enumerate(text.split("\n"))))
 
 

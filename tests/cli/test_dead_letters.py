@@ -133,10 +133,19 @@ def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
     assert list_dead_letters(failed) == [second, third]
 
 
+def test_show_prints_plain_queue_names_for_people(failed: CommandLine) -> None:
+    shown = failed("dead-letters", "show", list_dead_letters(failed)[0]["id"], "--url", STORE).stdout
+    assert ["original_destination", "orders"] in [line.split() for line in shown.splitlines()]
+    assert "queue:" not in shown
+
+
 def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) -> None:
     declined = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
     assert declined.returncode == 130
     assert "Delete 3 messages permanently?" in declined.stderr
+    unanswered = failed("dead-letters", "drop", "--all", "--url", STORE)
+    assert unanswered.returncode == 130
+    assert unanswered.stderr.endswith("nothing was changed; add --yes to confirm\n")
     assert failed("dead-letters", "retry", "--all", "--delay", "3600", "--url", STORE).returncode == 0
     assert failed("browse", "orders", "--url", STORE).stdout == ""
     (stats,) = json_lines(failed("destinations", "stats", "orders", "--format", "json", "--url", STORE).stdout)

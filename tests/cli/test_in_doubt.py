@@ -103,6 +103,11 @@ def test_show_prints_body_headers_and_properties(parked: CommandLine) -> None:
     assert (shown["message_id"], shown["destination"], shown["kind"]) == ("ID:1", "queue:///orders", "TEXT")
 
 
+def test_show_prints_plain_queue_names_for_people(parked: CommandLine) -> None:
+    shown = parked("in-doubt", "show", "order-17", "--trigger", "orders", *HISTORY).stdout
+    assert [line.split() for line in shown.splitlines() if "orders" in line] == [["trigger", "orders"], ["destination", "orders"]]
+
+
 def test_show_escapes_terminal_control_characters(parked: CommandLine) -> None:
     result = parked("in-doubt", "show", "order-[18]", *HISTORY)
     assert result.returncode == 0, result.stderr
