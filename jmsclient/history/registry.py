@@ -93,6 +93,8 @@ def _open_sqlite(location: str, namespace: str, operation_timeout: float) -> Doc
         raise ConfigurationError(
             f"history {redact('sqlite:' + location)!r}: expected sqlite:PATH with the path of a file, or memory:"
         )
+    if re.search(r"[?&]compact=", path) and not Path(path).exists():  # the option would name a new, empty file
+        raise ConfigurationError(f"history {redact('sqlite:' + location)!r}: only a Redis history takes compact=; remove it")
     return SqliteHistory(path, namespace=namespace, operation_timeout=operation_timeout)
 
 

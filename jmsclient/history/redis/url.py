@@ -173,4 +173,10 @@ def _validate_settings(settings: dict[str, Any]) -> None:
     connection_class = settings.get("connection_class", Connection)
     options = {name: value for name, value in settings.items() if name not in ("connection_class", "max_connections")}
     assert issubclass(connection_class, Connection | SSLConnection) or connection_class.__name__ == "UnixDomainSocketConnection"
-    connection_class(**options)
+    try:
+        connection_class(**options)
+    except TypeError:  # the option's name may be part of a password
+        raise ConfigurationError(
+            "the Redis history's URL has an unknown option; expected compact, confirm, sentinel_username, sentinel_password "
+            "or one of redis-py's, with passwords percent-encoded"
+        ) from None

@@ -78,6 +78,12 @@ def test_invalid_value_is_refused():
         open_history("redis://127.0.0.1?compact=maybe")
 
 
+def test_sqlite_refuses_the_option_instead_of_creating_another_file(tmp_path):
+    with pytest.raises(ConfigurationError, match="only a Redis history takes compact="):
+        open_history(f"sqlite:{tmp_path / 'history.db'}?compact=yes")
+    assert not list(tmp_path.iterdir())
+
+
 def test_workers_read_both_forms_whatever_their_url_says(compact, plain, server):
     assert not process(plain, "before")
     assert keys(server, plain) == [plain._keys.entry(TRIGGER, "JMSMessageID", "before")]

@@ -219,7 +219,6 @@ def test_authentication_error_omits_password(redis_url: str) -> None:
         "redis://:s3cret",
         "redis://:s3cret@host:port/0",
         "redis://:s3cret@host/zero",
-        "redis://:s3cret@host/0?unheard_of=1",
         "redis://:s3cret@host/0?socket_timeout=soon",
         "rediss://:s3cret@[::1/0",
     ],
@@ -230,6 +229,13 @@ def test_invalid_url_error_shows_expected_format_without_password(url: str) -> N
     assert "s3" not in str(raised.value)
     assert "\n" not in str(raised.value)
     assert raised.value.__cause__ is None
+    assert raised.value.__suppress_context__
+
+
+def test_unknown_option_is_not_named_because_it_may_be_part_of_a_password() -> None:
+    with pytest.raises(ConfigurationError, match="has an unknown option; expected compact") as raised:
+        open_history("redis://host/0?password=top&s3cret=1")
+    assert "s3" not in str(raised.value)
     assert raised.value.__suppress_context__
 
 
