@@ -159,11 +159,12 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
         scope = HistoryScope(store)
         if not scope.triggers and scope.other_namespaces:
             scope.print_hints()
-    echo(
-        "the history is now trusted: messages with no record are New"
-        if was_untrusted
-        else "the history was already trusted: messages with no record are New"
-    )
+    if was_untrusted:
+        echo("the history is now trusted: messages with no record are New")
+    elif url.partition(":")[0].lower().endswith("+cluster"):  # a cluster has one loss mark per trigger
+        echo("nothing was trusted, because no trigger of this namespace has used the cluster; name each one with --trigger")
+    else:
+        echo("the history was already trusted: messages with no record are New")
 
 
 @history.command("check")

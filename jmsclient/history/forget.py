@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
+from jmsclient.history.commands import FORGOTTEN
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id, stored_id_from_listing
 from jmsclient.history.entries import Entry, Forget, State
 from jmsclient.history.suggestions import entry_command
@@ -64,6 +65,8 @@ def _advice(entry: Entry, command: Callable[[str], str]) -> str:
             return f"its worker died while handling it; once it is redelivered and parked, run: {command('in-doubt decide --new')}"
         case State.PROCESSING:
             return f"its handler is running; see: {command('history show')}"
+        case State.RETRYING if entry.reason == FORGOTTEN:
+            return "it was already forgotten; send it again to process it"
         case State.RETRYING:
             return "a retry is already scheduled"
         case State.FAILED:

@@ -14,6 +14,7 @@ from jmsclient import Delivery, HistoryUnavailableError, TriggerOptions, Worker,
 from jmsclient.cli.main import main
 from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.history.contract import stored_id
+from jmsclient.history.forget import forget
 from jmsclient.testing import TestBroker
 from tests.support.cli import json_lines
 from tests.support.servers.redis import retry_until
@@ -104,6 +105,12 @@ def _complete_with_two_sources(store: DocumentHistory) -> None:
         store.complete("orders", "1", token="a", source=source)
 
 
+def _complete_and_forget(store: DocumentHistory) -> None:
+    store.claim("orders", "1", token="a")
+    store.complete("orders", "1", token="a")
+    forget(store, "orders", "1", "ada")
+
+
 def _release_to(to: State) -> Callable[[DocumentHistory], None]:
     def make(store: DocumentHistory) -> None:
         store.claim("orders", "1", token="a")
@@ -125,10 +132,11 @@ def _release_to(to: State) -> Callable[[DocumentHistory], None]:
         ),
         (_complete_as_joined, "it belongs to a join set"),
         (_release_to(State.RETRYING), "a retry is already scheduled"),
+        (_complete_and_forget, "it was already forgotten"),
         (_release_to(State.FAILED), "about to be dead-lettered"),
         (_complete_with_two_sources, "2 id sources"),
     ],
-    ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
+    ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "forgotten", "failed", "twice"],
 )
 def test_forget_refuses_entries_that_are_not_completed(
     prepare: Callable[[DocumentHistory], object], expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import redis
 
+from jmsclient.cli.main import main
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
@@ -353,6 +354,16 @@ def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisServer], events
             assert history.exchange([Claim(trigger=trigger, id="3", token="a", delivery_count=2)])[0].done
     loss_events = [event for event in events if event.name == "history_lost"]
     assert [(event.fields["reason"], event.level) for event in loss_events] == [("missing", logging.INFO)] * 3
+
+
+def test_trust_command_asks_for_the_triggers_of_a_new_cluster(
+    cluster: list[RedisServer], capsys: pytest.CaptureFixture[str]
+) -> None:
+    command = ["history", "trust", cluster_url(cluster), "--namespace", "unused"]
+    assert main(command) == 0
+    assert "nothing was trusted" in capsys.readouterr().out
+    assert main([*command, "--trigger", "orders"]) == 0
+    assert "is now trusted" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
