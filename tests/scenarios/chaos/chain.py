@@ -158,7 +158,7 @@ class Chain:
                 for trigger in TRIGGERS
             ]
 
-        self.wait(lambda: all(times()), "a trigger did not resume")
+        self.wait(lambda: all(times()), f"a trigger did not reach order {first}: it is stuck, or slower than the sender")
         return max(times())
 
     def wait(self, condition: Callable[[], object], failure: str) -> None:
@@ -169,7 +169,7 @@ class Chain:
             time.sleep(0.25)
 
     def output(self) -> str:
-        return "\n".join(log.with_suffix(".log").read_text()[-3000:] for log in self._logs[: len(self._workers)])
+        return "\n".join(_progress(log) + log.with_suffix(".log").read_text()[-3000:] for log in self._logs[: len(self._workers)])
 
     def finish(self) -> Result:
         """Stop sending, collect the receipts and count the outcomes."""
@@ -221,6 +221,12 @@ class Chain:
     def _stop_sending(self) -> None:
         self._stopping.set()
         self._sender.join(TIMEOUT)
+
+
+def _progress(log: Path) -> str:
+    """Describe the last handler call of each trigger, which shows whether it is stuck or only slow."""
+    last_calls = {kind: (number, time.time() - at) for kind, number, at in _records(log) if kind in TRIGGERS}
+    return "".join(f"{log.stem}: {kind} ran order {number} {age:.1f} s ago\n" for kind, (number, age) in last_calls.items())
 
 
 def _records(log: Path) -> list[tuple[str, int, float]]:
