@@ -28,6 +28,7 @@ from jmsclient.history.failures import (
     is_exhausted,
     is_write_outage,
     mysql_error_number,
+    sqlstate,
 )
 from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.drivers import (
@@ -59,7 +60,8 @@ def connect_error(error: Exception) -> HistoryUnavailableError:
     omitted.
     """
     text = str(driver_error(error))
-    quotes_input = type(error).__name__ == "ProgrammingError" or any(mark in text for mark in ("=", "@", "://"))
+    is_parse_error = type(error).__name__ == "ProgrammingError" and sqlstate(driver_error(error)) is None
+    quotes_input = is_parse_error or any(mark in text for mark in ("=", "@", "://"))
     quotes_input = quotes_input and mysql_error_number(driver_error(error)) is None  # MySQL's errors name user@host
     if quotes_input:
         text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
