@@ -64,8 +64,8 @@ def silence_each_statement(chain, pair):
         while silence := pair.proxy.silence_next(STEP_TIMEOUT):
             print(f"{chain.catch_up():.1f} s, {'reply' if silence.delivered else 'request'} lost: {silence.step}", file=lines)
             chain.wait(silence.given_up.is_set, f"a worker still waits for {silence.step}")
-    for table in ("runs", "jmsclient_entries", "jmsclient_outbox"):
-        assert f"INSERT INTO {table} " in report.read_text(), f"no write to {table} fell silent"
+    for write in ("INSERT INTO runs ", "INSERT INTO jmsclient_entries |EXECUTE jmsclient_upsert", "INSERT INTO jmsclient_outbox "):
+        assert re.search(write, report.read_text()), f"no statement that matches {write!r} fell silent"
 
 
 def route_to_standby(chain, pair):
