@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
+from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError, IllegalStateError
 
 # The prefixes are matched against PostgreSQL's SQLSTATE, SQLite's error name, and the text and class name of a Redis error.
 _DATA_ERROR_PREFIXES = (
@@ -75,6 +75,10 @@ _WRAPAROUND_TEXT = "database is not accepting commands"
 
 This error is an outage, although it has the same SQLSTATE as an oversized row.
 """
+TRANSACTION_ENDED_TEXT = (
+    "the handler committed or rolled back the history's transaction, so its work and the history "
+    "entry could not be committed together; to roll back, raise an exception instead"
+)
 
 
 class DatabaseDisconnectedError(HistoryUnavailableError):
@@ -96,6 +100,11 @@ def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
 def is_write_outage(error: BaseException) -> bool:
     """Return whether a driver's error means that the database currently accepts no writes."""
     return _matches(error, _WRITE_OUTAGE_PREFIXES)
+
+
+def is_ended_transaction(error: BaseException | None) -> bool:
+    """Return whether a handler has failed because it ended the history's transaction, so that its writes may be committed."""
+    return isinstance(error, IllegalStateError) and str(error).startswith(TRANSACTION_ENDED_TEXT)
 
 
 def is_exhausted(error: BaseException) -> bool:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy.util import greenlet_spawn
 
+from jmsclient.history.failures import is_write_outage
 from jmsclient.history.sql.loop_pool import LentConnection, LoopPool
 
 _TRAFFIC_KEY = "jmsclient_traffic"
@@ -40,6 +41,8 @@ class DriverTraffic:
         """The time of the last activity while the connection waits for the server, or None if it is not waiting."""
         self.was_cancelled = False
         """Whether a statement was cancelled, after which SQLAlchemy closes the connection."""
+        self.outage: BaseException | None = None
+        """The latest error of a statement that `is_write_outage`."""
 
     def exclusive(self, method: AsyncMethod) -> AsyncMethod:
         """Wrap a method so that it holds `lock`."""
@@ -59,6 +62,9 @@ class DriverTraffic:
                 return await method(*arguments, **options)
             except asyncio.CancelledError:
                 self.was_cancelled = True
+                raise
+            except Exception as error:
+                self.outage = error if is_write_outage(error) else self.outage
                 raise
             finally:
                 self.waiting_since = None
@@ -85,7 +91,7 @@ class BlockingView(ABC):
         if _TRAFFIC_KEY not in connection.info:
             connection.info[_TRAFFIC_KEY] = self._instrument()
         self._traffic: DriverTraffic = connection.info[_TRAFFIC_KEY]
-        self._traffic.was_cancelled = False
+        self._traffic.was_cancelled, self._traffic.outage = False, None
 
     @property
     @abstractmethod
@@ -99,6 +105,10 @@ class BlockingView(ABC):
     @property
     def waiting_since(self) -> float | None:
         return self._traffic.waiting_since
+
+    @property
+    def outage(self) -> BaseException | None:
+        return self._traffic.outage
 
     def tracking(self) -> AbstractContextManager[None]:
         return nullcontext()

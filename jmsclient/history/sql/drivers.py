@@ -10,7 +10,15 @@ from functools import lru_cache
 from typing import Any
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, describe_error
-from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
+from jmsclient.history.failures import (
+    TRANSACTION_ENDED_TEXT,
+    DatabaseDisconnectedError,
+    causes,
+    driver_error,
+    history_error,
+    is_write_outage,
+    sqlstate,
+)
 from jmsclient.history.sql import mysql_driver, psycopg_scripts
 
 DRIVERS = {
@@ -36,10 +44,6 @@ ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
 """libpq's transaction states."""
 _PSYCOPG2_BROKEN = 2
 _BEGIN = {"sqlite": "BEGIN IMMEDIATE", "postgresql": "BEGIN ISOLATION LEVEL READ COMMITTED", "mysql": "BEGIN"}
-TRANSACTION_ENDED_TEXT = (
-    "the handler committed or rolled back the history's transaction, so its work and the history "
-    "entry could not be committed together; to roll back, raise an exception instead"
-)
 USED_AFTER_RETURN_TEXT = "the handler has returned, so its transaction has ended; await all tasks that use the connection"
 NO_TABLE_SQLSTATE = "42P01"
 MISSING_TABLES_ADVICE = (
@@ -223,12 +227,13 @@ def _is_mysql(raw: Any) -> bool:
 @contextmanager
 def checking_savepoint(connection: Any) -> Iterator[None]:
     """Raise IllegalStateError if releasing the savepoint fails because the handler has ended or aborted the transaction."""
+    database = database_of(connection)
     try:
         yield
     except errors_of(connection) as error:
         raw = driver_error(error)
-        if sqlstate(raw) in NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(raw):
-            raise IllegalStateError(TRANSACTION_ENDED_TEXT) from error
+        if _is_missing_savepoint(raw):
+            raise _ended_error(database) from error
         if sqlstate(raw) == ABORTED_SQLSTATE:
             raise IllegalStateError(
                 "the handler caught a database error and returned, but the error has aborted its transaction; "
@@ -254,12 +259,23 @@ def handler_errors(connection: Any) -> Iterator[None]:
             raise DatabaseDisconnectedError(text) from error
         if any(map(is_write_outage, driver_errors)):
             raise HistoryUnavailableError(text) from error
+        if any(map(_is_missing_savepoint, driver_errors)):  # an ORM's savepoint has ended with the transaction
+            raise _ended_error(database_of(raw)) from error
         raise
     if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
     # The handler has closed the connection, for example with psycopg's `with connection:`.
     if is_closed(raw) or getattr(connection, "closed", False):
         raise IllegalStateError(TRANSACTION_ENDED_TEXT)
+
+
+def _is_missing_savepoint(error: BaseException) -> bool:
+    return sqlstate(error) in NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(error)
+
+
+def _ended_error(database: str) -> IllegalStateError:
+    hint = "; on MySQL, statements such as CREATE, ALTER and TRUNCATE commit too" if database == "mysql" else ""
+    return IllegalStateError(TRANSACTION_ENDED_TEXT + hint)
 
 
 def is_lost(raw: Any, connection: Any = None) -> bool:

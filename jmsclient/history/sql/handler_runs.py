@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any
 from uuid import uuid4
 
-from jmsclient.errors import HistoryUnavailableError
+from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history.entries import Claim, Command, Complete, Reply
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialects import dialect_of
@@ -125,6 +125,13 @@ class HandlerRuns:
                     self._complete(connection, completions, caller_commits)
                 else:
                     run(connection, RELEASE_SAVEPOINT)
+        except (HistoryUnavailableError, LeaseLostError):
+            raise
+        except Exception as error:
+            # After a deadlock, MySQL rolls back by itself. The handler may have caught that error, or its ORM may have replaced it.
+            if monitor is None or (outage := monitor.outage) is None:
+                raise
+            raise HistoryUnavailableError(f"the history's database: {type(outage).__name__}: {outage}") from error
         finally:
             self.in_snapshot.difference_update(claims)
 

@@ -50,6 +50,10 @@ class MonitorContext(NamedTuple):
 class HandlerMonitor(Protocol):
     """The monitor of one handler's transaction, on any database."""
 
+    @property
+    def outage(self) -> BaseException | None:
+        """The error of a handler's statement with which the server may have ended the transaction, or None."""
+
     def watching(self) -> AbstractContextManager[None]:
         """Monitor the transaction for the duration of the `with` block, in which the caller runs the handler."""
 
@@ -85,6 +89,8 @@ class TransactionMonitor:
     `reading` lends another connection, and `limit` is the time in seconds within which a live server responds. `unblock` is called
     while the handler waits for a lock.
     """
+
+    outage = None  # PostgreSQL keeps a failed transaction open
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.failures import mysql_error_number
+from jmsclient.history.failures import is_write_outage, mysql_error_number
 from jmsclient.history.sql.activity import has_unread_data
 from jmsclient.history.sql.drivers import errors_of, run
 from jmsclient.history.sql.monitor import UNREACHABLE_TIMEOUT, MonitorContext
@@ -55,6 +55,8 @@ class QueryActivity:
         self._raw = raw
         self.waiting_since: float | None = None
         """The time at which the handler sent the statement that it is waiting for, or None."""
+        self.outage: BaseException | None = None
+        """The latest error of a statement that `is_write_outage`."""
 
     @contextmanager
     def tracking(self) -> Iterator[None]:
@@ -65,6 +67,9 @@ class QueryActivity:
             self.waiting_since = time.monotonic()
             try:
                 return query(*args, **options)
+            except Exception as error:
+                self.outage = error if is_write_outage(error) else self.outage
+                raise
             finally:
                 self.waiting_since = None
 
@@ -85,6 +90,10 @@ class MysqlMonitor:
         self._activity = raw if hasattr(raw, "view_of") else QueryActivity(raw)
         self._lock = threading.Lock()  # held while disconnecting, so that this never happens after the handler has returned
         self._watching = True
+
+    @property
+    def outage(self) -> BaseException | None:
+        return self._activity.outage
 
     @contextmanager
     def watching(self) -> Iterator[None]:

@@ -10,9 +10,12 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
+
+from jmsclient.errors import IllegalStateError
+from jmsclient.history.failures import TRANSACTION_ENDED_TEXT
 
 
 def is_orm_session(hint: Any) -> bool:
@@ -35,7 +38,8 @@ def with_orm_session(function: Callable[..., Any], position: int, session_class:
     def call(*arguments: Any) -> Any:
         session = open_session(arguments)
         try:
-            result = function(*arguments[:position], session, *arguments[position + 1 :])
+            with _keeping_transaction(arguments[position].connection):
+                result = function(*arguments[:position], session, *arguments[position + 1 :])
             session.commit()
         finally:
             with suppress(Exception):  # this fails only after another error, which it must not hide
@@ -45,13 +49,23 @@ def with_orm_session(function: Callable[..., Any], position: int, session_class:
     async def call_async(*arguments: Any) -> None:
         session = open_session(arguments)
         try:
-            await function(*arguments[:position], session, *arguments[position + 1 :])
+            with _keeping_transaction(arguments[position].connection.sync_connection):
+                await function(*arguments[:position], session, *arguments[position + 1 :])
             await session.commit()
         finally:
             with suppress(Exception):
                 await session.close()
 
     return call_async if is_async_orm_session(session_class) else call
+
+
+@contextmanager
+def _keeping_transaction(connection: Any) -> Iterator[None]:
+    """Raise IllegalStateError if the block has committed or rolled back a SQLAlchemy connection."""
+    transaction = connection.get_transaction()
+    yield
+    if not transaction.is_active:
+        raise IllegalStateError(TRANSACTION_ENDED_TEXT)
 
 
 def _is_subclass(hint: Any, module: str, name: str) -> bool:

@@ -24,6 +24,7 @@ from jmsclient.errors import (
 )
 from jmsclient.events import frames_of, is_library_only
 from jmsclient.history.entries import State
+from jmsclient.history.failures import is_ended_transaction
 from jmsclient.options import TRANSIENT_ERRORS
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.decision import ROLLED_BACK
@@ -288,7 +289,7 @@ def _is_outcome_unknown(error: BaseException) -> bool:
         return any(map(_is_outcome_unknown, error.exceptions))
     if isinstance(error, SendError):
         return bool(error.in_doubt)
-    return isinstance(error, TransactionInDoubtError | RequestTimeoutError)
+    return isinstance(error, TransactionInDoubtError | RequestTimeoutError) or is_ended_transaction(error)
 
 
 def _to_seconds(value: object) -> float | None:

@@ -10,6 +10,7 @@ import logging
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryDataError, describe_error
 from jmsclient.history.entries import Command, Park, State
+from jmsclient.history.failures import is_ended_transaction
 from jmsclient.jms.receiving.failure_tracker import MAX_REDELIVERY_DELAY, delay_after_failures
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
@@ -36,11 +37,14 @@ Earlier failures may be caused by a history outage, which is reported separately
 
 
 def is_fault_of_a_member(call: CallRecord) -> bool:
-    """Return whether one message may have caused the failure of a batch's transaction, as opposed to an outage."""
+    """Return whether one message may have caused the failure of a batch's transaction, as opposed to an outage.
+
+    A handler that has ended the transaction fails all its messages, because a rerun would repeat the writes that it committed.
+    """
     error = call.error
     if isinstance(error, UnrecordedError):
         return error.lease_lost or isinstance(error.__cause__, HistoryDataError)
-    return _is_attributed(call) or not isinstance(error, SendInDoubtError)
+    return _is_attributed(call) or not (isinstance(error, SendInDoubtError) or is_ended_transaction(error))
 
 
 def _is_attributed(call: CallRecord) -> bool:

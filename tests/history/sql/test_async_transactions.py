@@ -261,6 +261,25 @@ def test_session_is_flushed_and_its_commit_and_rollback_stay_inside_the_transact
     assert (shop.booked, shop.sent(ERRORS)) == (["b committed", "b pending"], ["a"])
 
 
+@on(["aiomysql"])
+def test_deadlock_at_a_flush_is_an_outage_on_mysql(shop):
+    order_type, both_locked = order_class(shop), asyncio.Barrier(2)
+    shop.execute(f"ALTER TABLE {shop.table} ADD PRIMARY KEY (name)")
+
+    @shop.trigger(concurrency=2)
+    async def book(order: str, session: AsyncSession):
+        is_first_run = order not in shop.calls
+        await shop.book(session, order)
+        if is_first_run:
+            await both_locked.wait()
+            session.add(other := order_type("b" if order == "a" else "a"))
+            await session.flush()
+            await session.delete(other)
+
+    shop.process("a", "b")
+    assert (len(shop.calls), shop.booked, shop.sent(ERRORS)) == (3, ["a", "b"], [])
+
+
 @on(ENGINES)
 def test_batch_shares_one_session(shop):
     order_type = order_class(shop)

@@ -117,6 +117,11 @@ def test_failed_message_leaves_no_writes_and_the_others_complete_once(shop, even
     assert len(warnings) == (failure is raise_for_b)
 
 
+def test_handler_that_commits_fails_its_whole_batch_and_does_not_run_again(shop):
+    shop.process(lambda _, connection: connection.commit(), retry=Retry(times=1, on=(Exception,), first=0.01))
+    assert (shop.calls, shop.booked, sorted(shop.sent(ERRORS))) == (["abcd"], ORDERS, ORDERS)
+
+
 def test_constraint_violation_fails_only_its_message(shop):
     shop.execute(f"INSERT INTO {shop.table} VALUES ('b')")
     shop.process()

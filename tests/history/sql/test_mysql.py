@@ -280,7 +280,8 @@ def test_relay_and_sweeper_do_not_wait_for_uncommitted_transactions(history, url
 
 
 @pytest.mark.rule("TR-49")
-def test_deadlock_of_two_handlers_is_an_outage(history, url):
+@pytest.mark.parametrize("caught", [(), Exception], ids=["raised", "swallowed"])
+def test_deadlock_of_two_handlers_is_an_outage(history, url, caught):
     both_locked = threading.Barrier(2)
     first_run = {"12", "21"}
     with ScriptedBackend() as backend:
@@ -292,7 +293,8 @@ def test_deadlock_of_two_handlers_is_an_outage(history, url):
             if items in first_run:
                 first_run.remove(items)
                 both_locked.wait(TIMEOUT)
-            sell(transaction.connection, int(items[1]))
+            with suppress(caught):
+                sell(transaction.connection, int(items[1]))
 
         with worker:
             for items in ("12", "21"):

@@ -1,15 +1,16 @@
 """Tests handlers that take a SQLAlchemy `Session`, and the histories that each kind of transaction requires (TR-36)."""
 
 import functools
+import itertools
 from contextlib import ExitStack
 
 import pytest
-from sqlalchemy import create_engine, select
+from sqlalchemy import Connection, create_engine, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from jmsclient import ConfigurationError, Worker
+from jmsclient import ConfigurationError, Retry, Worker
 from jmsclient.history import HistoryTransaction, SqlHistory
 
 pytestmark = pytest.mark.rule("TR-36")
@@ -79,6 +80,17 @@ def test_handlers_own_rollback_keeps_the_transaction_open(process):
         session.add(Booking(name=order))
 
     assert process(book, "a", "b") == (["a", "b", "first"], [])
+
+
+@pytest.mark.parametrize("commit", [Connection.commit, lambda connection: connection.exec_driver_sql("COMMIT")])
+def test_handler_that_commits_the_sessions_connection_does_not_run_again(process, commit):
+    def book(order: str, session: Session):
+        session.add(Booking(name=f"run {next(runs)}"))
+        session.flush()
+        commit(session.connection())
+
+    runs = itertools.count(1)
+    assert process(book, "a", retry=Retry(times=1, on=(Exception,), first=0.01)) == (["run 1"], ["a"])
 
 
 def test_batch_gets_one_session_of_the_annotated_class_on_the_transactions_connection(process):
