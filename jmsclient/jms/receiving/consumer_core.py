@@ -368,8 +368,7 @@ class ConsumerCore:
                 "consumer",
                 "closed",
                 f"closed the consumer of {display_name(self.destination)}: {report.delivered} delivered, "
-                f"{report.released} released, "
-                f"{report.discarded} discarded",
+                f"{report.released} released, {report.discarded} discarded",
                 level=logging.WARNING if report.discarded else logging.INFO,
                 destination=self.destination.address,
                 delivered=report.delivered,

@@ -167,8 +167,7 @@ class Declaration:
             if is_async_hook(middleware.around_handler) and not is_async(self.function):
                 raise ConfigurationError(
                     f"trigger {display_name(self.name)!r}: middleware {type(middleware).__name__} is async, "
-                    f"but the handler is not; "
-                    "write it with @contextmanager, or add it only to async triggers"
+                    "but the handler is not; write it with @contextmanager, or add it only to async triggers"
                 )
         if self.resolver is not None:
             _check_call("resolver", self.resolver, "the ResolverRequest", ("request",))
@@ -222,8 +221,7 @@ class Declaration:
         if not self.durable:
             raise ConfigurationError(
                 f"trigger {display_name(self.name)!r}: a join of kind {self.join.kind!r} keeps messages in the history, "
-                f"which must be durable; "
-                "use history='sqlite:FILE' or 'redis://…'"
+                "which must be durable; use history='sqlite:FILE' or 'redis://…'"
             )
         if self.transacted or self.batch > 1:
             raise ConfigurationError(
@@ -272,8 +270,7 @@ class Declaration:
         if self.batch > 1 and not self.history.batch_transactions:
             raise ConfigurationError(
                 f"trigger {display_name(self.name)!r}: {type(self.history).__name__} cannot complete a batch in one "
-                f"HistoryTransaction; "
-                "use batch=1, or an SqlHistory"
+                "HistoryTransaction; use batch=1, or an SqlHistory"
             )
 
     @property

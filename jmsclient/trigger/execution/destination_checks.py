@@ -32,8 +32,7 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
     except ConfigurationError as error:
         text = (
             f"trigger {display_name(name)!r}: failed messages cannot be copied to its error destination "
-            f"{display_name(destination)}. "
-            f"Create it and allow this user to send to it, or set error_destination. {error}"
+            f"{display_name(destination)}. Create it and allow this user to send to it, or set error_destination. {error}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 
@@ -44,8 +43,7 @@ def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
     if limit is not None and limit <= max_deliveries:
         text = (
             f"trigger {display_name(name)!r}: the provider removes a message from {display_name(address)} after {limit} deliveries "
-            f"(BOTHRESH on IBM MQ), "
-            f"before max_deliveries={max_deliveries} applies; set that limit to 0 or above {max_deliveries}, "
+            f"(BOTHRESH on IBM MQ), before max_deliveries={max_deliveries} applies; set that limit to 0 or above {max_deliveries}, "
             "or lower max_deliveries"
         )
         emit("trigger", "delivery_limit_low", text, level=logging.WARNING, trigger=name, destination=address, limit=limit)

@@ -439,8 +439,7 @@ class Disposal:
         qualifier = "some " if _is_invalid_message(refusal) else ""
         text = (
             f"trigger {display_name(name)!r}: {qualifier}failed messages cannot be copied to "
-            f"{display_name(destination)} ({refusal}): "
-            f"they are {alternative}"
+            f"{display_name(destination)} ({refusal}): they are {alternative}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 

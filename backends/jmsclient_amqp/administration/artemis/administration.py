@@ -166,8 +166,7 @@ class ArtemisAdministration(PartialAdministration):
         if settings.get("addressFullMessagePolicy") == "DROP":
             raise IllegalStateError(
                 f"move: {display_name(target_queue.destination)} discards messages when full, "
-                f"and Artemis would count them as moved; "
-                "first set its addressFullMessagePolicy to a value other than DROP"
+                "and Artemis would count them as moved; first set its addressFullMessagePolicy to a value other than DROP"
             )
         return self._remove("move", source, selector, checked_ids(message_ids), "moveMessages", target_queue.name)
 
