@@ -88,7 +88,7 @@ def test_stats_of_all_destinations_are_printed_as_a_table(store: CommandLine) ->
     head, *rows = run_destinations(store, "stats").splitlines()
     assert head.split()[:5] == ["destination", "current", "pending", "high", "received"]
     (row,) = [row for row in rows if row.startswith("orders ")]
-    assert row.split() == ["queue:///orders", "3", "0", "3", "3", "12", "0", "0", "-", "-"]
+    assert row.split() == ["orders", "3", "0", "3", "3", "12", "0", "0", "-", "-"]
 
 
 def test_stats_count_the_consumer_of_another_process(held: CommandLine) -> None:

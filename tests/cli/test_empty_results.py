@@ -73,7 +73,7 @@ def test_commands_use_the_namespace_setting_and_short_trigger_names(cli, monkeyp
 @pytest.mark.parametrize(
     ("line", "hint"),
     [
-        ("browse odrers", "queue:///odrers was not found"),
+        ("browse odrers", "odrers was not found"),
         ("destinations stuck odrers", "odrers"),
         ("dead-letters list", "name it with --queue"),
         ("dead-letters list --queue fialed", "fialed was not found"),

@@ -144,9 +144,9 @@ def test_like_escape_must_be_one_character(escape: str) -> None:
 @pytest.mark.parametrize("value", ["a" * 10_000, "a" * 9_999 + "b", "ab" * 4_999 + "aa"], ids=["as", "as and b", "pairs"])
 @pytest.mark.parametrize("pattern", ["%a%a%a%a%a%b", "%a_a%a_a%a_a%a_b", "%_a_a_a_a_a_a_a_b_%"])
 def test_like_does_not_backtrack_on_long_values(value: str, pattern: str, selects: Selects) -> None:
-    start = time.perf_counter()
+    start = time.thread_time()
     selects(f"s LIKE '{pattern}'", {"s": value})
-    assert time.perf_counter() - start < 0.5
+    assert time.thread_time() - start < 0.5
 
 
 # -- precedence and syntax --

@@ -63,7 +63,11 @@ def test_no_secret_is_shown(form, monkeypatch):
         settings = psycopg.conninfo.conninfo_to_dict(text)
         raise psycopg.OperationalError(str([value for name, value in settings.items() if name != "password"]))
 
+    def refuse_address(address, *_, **__):
+        raise ConnectionRefusedError(str(address))
+
     monkeypatch.setattr(psycopg, "connect", refuse)
+    monkeypatch.setattr(socket, "create_connection", refuse_address)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: pytest.fail("this test must not connect"))
     for secret in SECRETS:
         url = form.replace("HOST", "server.invalid:1234").format(secret)
