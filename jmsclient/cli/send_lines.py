@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from jmsclient.jms.producer import MessageProducer
 
 PROGRESS_INTERVAL = 1.0
-_SEPARATORS = re.compile(r"[\s,]*")
+_VALUE_START = re.compile(r"[^\s,]")
 
 
 def send_lines(
@@ -40,7 +40,7 @@ def send_lines(
     # The input is read twice, so copy it to a temporary file. This also works for a pipe, and keeps memory use constant.
     with tempfile.TemporaryFile("w+", encoding="utf-8") as copy:
         _copy(path, copy)
-        items = None if kind in ("text", "bytes") else _array_items(copy, has_kind=kind is not None)
+        items = None if kind in ("text", "bytes") else _indented_objects(copy) or _array_items(copy, has_kind=kind is not None)
         unit = "line" if items is None else "item"
 
         def messages() -> Iterator[tuple[int, Message]]:
@@ -62,6 +62,22 @@ def _copy(path: str, target: IO[str]) -> None:
         raise ConfigurationError(f"--lines: {path!r} is neither UTF-8 nor UTF-16; save it as UTF-8") from None
 
 
+def _indented_objects(file: IO[str]) -> list[str] | None:
+    """Return the unchanged text of each object if the file holds indented JSON objects, as editors and `jq` write them."""
+    file.seek(0)
+    if next(_non_blank_lines(file), "") != "{":
+        return None
+    file.seek(0)
+    try:
+        return _split_values(file.read().removeprefix(BOM))
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError(f"--lines: the file is not valid JSON ({error}). Nothing was sent") from error
+
+
+def _non_blank_lines(file: IO[str]) -> Iterator[str]:
+    return (text for line in file if (text := line.removeprefix(BOM).strip()))
+
+
 def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
     """Return the unchanged text of each item if the file is one JSON array, or None if it is to be read line by line.
 
@@ -69,7 +85,7 @@ def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
     user gave no `--kind`.
     """
     file.seek(0)
-    lines = (text for line in file if (text := line.removeprefix(BOM).strip()))
+    lines = _non_blank_lines(file)
     first_line, is_single_line = next(lines, ""), next(lines, None) is None
     if not first_line.startswith("["):
         return None
@@ -87,15 +103,18 @@ def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
 
 def _split_array(text: str) -> list[str]:
     try:
-        count = len(json.loads(text))
+        json.loads(text)
     except (ValueError, RecursionError) as error:
         raise ConfigurationError(f"--lines: the file is neither JSON Lines nor a JSON array ({error}). Nothing was sent") from error
-    items, decoder, end = [], json.JSONDecoder(), text.index("[") + 1
-    for _ in range(count):
-        separators = _SEPARATORS.match(text, end)
-        assert separators is not None
-        _, end = decoder.raw_decode(text, separators.end())
-        items.append(text[separators.end() : end])
+    return _split_values(text.strip()[1:-1])
+
+
+def _split_values(text: str) -> list[str]:
+    """Return the text of each JSON value in a sequence that white space or commas separate. Raises ValueError."""
+    items, decoder, end = [], json.JSONDecoder(), 0
+    while value := _VALUE_START.search(text, end):
+        _, end = decoder.raw_decode(text, value.start())
+        items.append(text[value.start() : end])
     return items
 
 
