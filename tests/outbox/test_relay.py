@@ -14,6 +14,7 @@ from jmsclient import HistoryUnavailableError, Queue, SendError, connect
 from jmsclient.cli.main import main
 from jmsclient.history.outbox import OutboxQueue
 from jmsclient.outbox import Outbox, relay
+from jmsclient.outbox.application import using_clock
 from jmsclient.outbox.records import from_record, new_content, to_record
 from jmsclient_embedded.local.sender import EmbeddedSender
 from tests.support.waiting import wait_until
@@ -211,9 +212,8 @@ def test_retry_to_another_destination_takes_the_held_messages_along_in_order(out
     assert command("drop --all --destination ordres --yes") == "1 dropped\n"
 
 
-def test_refused_message_is_shown_with_short_names_and_its_age(store, refuse, command, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr("jmsclient.outbox.records.SYSTEM_CLOCK", SimpleNamespace(wall=lambda: time.time() - 7300))
+def test_refused_message_is_shown_with_short_names_and_its_age(store, refuse, command):
+    with using_clock(SimpleNamespace(wall=lambda: time.time() - 7300)):
         uuid, _ = store("a1", "a2", queue="/exchanges/billing/paid")
     refuse()
     for words, expected in (("stats", " 2 h "), ("list", " /exchanges/billing/paid "), (f"show {uuid}", " a1\n")):
