@@ -12,7 +12,7 @@ from copy import deepcopy
 from dataclasses import replace
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args, get_origin
 
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import MessageFormatError, MessageNotWriteableError
@@ -240,6 +240,8 @@ class Message:
             body = from_json(body)
         elif not isinstance(body, str):
             body = self.body  # `body` returns a copy of a read-only map or stream
+        if get_origin(type) is list and get_args(type):
+            raise TypeError(f"get_body cannot read a {type}: use get_body(list), and convert its items yourself")
         if isinstance(body, type):
             return body
         raise MessageFormatError(f"the body is {self.kind.name}, not {type.__name__}")

@@ -149,7 +149,7 @@ def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> 
         if isinstance(value, dict):
             return value
         raise MessageFormatError(f"the body is a JSON {'null' if value is None else type(value).__name__}; expected an object")
-    raise MessageFormatError(f"the body is a {_type_name(type(body))}; expected {target.__name__}")
+    raise MessageFormatError(f"the body is {_with_article(_type_name(type(body)))}; expected {target.__name__}")
 
 
 def _library_converter(
@@ -426,13 +426,17 @@ def _enum_converter(target: type[Enum]) -> Convert:
 
 
 def _type_mismatch(value: Any, expected: str) -> _ValidationError:
-    return _ValidationError(f"is a {_type_name(type(value))}, expected {expected}")
+    return _ValidationError(f"is {_with_article(_type_name(type(value)))}, expected {expected}")
 
 
 def _prepend_path(step: str | int, error: _ValidationError) -> _ValidationError:
     error.path.insert(0, step)
     error.nested = True
     return error
+
+
+def _with_article(type_name: str) -> str:
+    return f"{'an' if type_name[0] in 'aeio' else 'a'} {type_name}"
 
 
 def _type_name(kind: type) -> str:

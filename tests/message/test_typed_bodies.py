@@ -68,6 +68,11 @@ def test_get_body_names_the_invalid_field():
         Message({"note": "x"}).get_body(Order)
 
 
+def test_get_body_says_how_to_read_a_list_of_models():
+    with pytest.raises(TypeError, match=r"use get_body\(list\)"):
+        Message("[{}]").get_body(list[Order])
+
+
 def test_bare_typing_containers_accept_any_values():
     basket = TypedDict("basket", {"lines": typing.List, "tags": typing.Dict})  # noqa: UP006, UP013
     body = {"lines": [1, "a"], "tags": {"a": 1}}
