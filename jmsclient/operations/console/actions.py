@@ -53,7 +53,7 @@ RESULT_TEXTS = {
     "resume_trigger": "resumed",
     "free": "stuck handlers freed",
     "release": "messages released",
-    "look": "received and requeued",
+    "look": "loaded",
 }
 """Maps each action to the text that reports its success."""
 ParkedIndex = Callable[[str], dict[tuple[str, str], tuple[DocumentHistory, ParkedMessage]]]

@@ -101,8 +101,10 @@ const contents = ({ body, properties, headers }) => [
 	h("h2", null, "Properties"),
 	fields(properties),
 	h("h2", null, "Headers"),
-	fields(headers),
+	fields(headers.map(([name, value]) => [name, ["destination", "reply_to"].includes(name) ? plainName(value) : value])),
 ];
+/** Returns `orders` for `queue:///orders`. Topics and names that need escaping keep their URI. */
+const plainName = (address) => address.replace(/^queue:\/\/\/(?=[\w/][\w./-]*$)/, "");
 const fields = (pairs) =>
 	h(
 		"dl",
