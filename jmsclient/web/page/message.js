@@ -99,12 +99,14 @@ const contents = ({ body, properties, headers }) => [
 			? fields(body)
 			: h("pre", { tabindex: 0 }, body),
 	h("h2", null, "Properties"),
-	fields(properties),
+	fields(withPlainNames(properties)),
 	h("h2", null, "Headers"),
-	fields(headers.map(([name, value]) => [name, ["destination", "reply_to"].includes(name) ? plainName(value) : value])),
+	fields(withPlainNames(headers)),
 ];
-/** Returns `orders` for `queue:///orders`. Topics and names that need escaping keep their URI. */
-const plainName = (address) => address.replace(/^queue:\/\/\/(?=[\w/][\w./-]*$)/, "");
+const NAME_FIELDS = ["destination", "reply_to", "JMS_jmsclient_original_destination", "JMS_jmsclient_trigger"];
+/** Shows `orders` for `queue:///orders`. Topics and names that need escaping keep their URI. */
+const withPlainNames = (pairs) =>
+	pairs.map(([name, value]) => [name, NAME_FIELDS.includes(name) ? value.replace(/^queue:\/\/\/(?=[\w/][\w./-]*$)/, "") : value]);
 const fields = (pairs) =>
 	h(
 		"dl",
