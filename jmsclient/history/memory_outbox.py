@@ -72,7 +72,8 @@ class MemoryOutbox(OutboxStore):
 
     def triggers(self) -> list[str]:
         with self._lock:
-            return sorted({queue.trigger for queue in self._queues}.union(self._delayed))
+            queues, delayed = list(self._queues), list(self._delayed)
+        return sorted({queue.trigger for queue in queues}.union(delayed))
 
     def destinations(self, trigger: str) -> list[str]:
         with self._lock:
@@ -150,23 +151,32 @@ class MemoryOutbox(OutboxStore):
 
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
         with self._lock:
-            state = self._queues.get(queue, _Queue())
-            for records in (state.refused, *state.held.values()):
-                for position in records.keys() & envelopes.keys():
-                    records[position] = records[position]._replace(envelope=envelopes[position])
+            self._rewrite(self._queues.get(queue, _Queue()), envelopes)
+
+    @staticmethod
+    def _rewrite(state: _Queue, envelopes: Mapping[int, bytes]) -> None:
+        for records in (state.refused, *state.held.values()):
+            for position in records.keys() & envelopes.keys():
+                records[position] = records[position]._replace(envelope=envelopes[position])
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         with self._lock:
-            return {trigger: heap[0][0] for trigger, heap in self._delayed.items() if trigger in triggers}
+            return self._next_due(triggers)
+
+    def _next_due(self, triggers: Collection[str]) -> dict[str, float]:
+        return {trigger: heap[0][0] for trigger, heap in self._delayed.items() if trigger in triggers}
 
     def release_due(self, trigger: str, now: float) -> int:
         with self._lock:
-            heap, released = self._delayed.get(trigger, []), 0
-            while heap and heap[0][0] <= now and released < BATCH_MESSAGES:
-                self._enqueue(trigger, heapq.heappop(heap)[2])
-                released += 1
-            if not heap:
-                self._delayed.pop(trigger, None)
+            return self._release_due(trigger, now)
+
+    def _release_due(self, trigger: str, now: float) -> int:
+        heap, released = self._delayed.get(trigger, []), 0
+        while heap and heap[0][0] <= now and released < BATCH_MESSAGES:
+            self._enqueue(trigger, heapq.heappop(heap)[2])
+            released += 1
+        if not heap:
+            self._delayed.pop(trigger, None)
         return released
 
     def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:

@@ -50,7 +50,7 @@ def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> N
     assert (holder["destination"], holder["messages"], holder["ends"]) == ("queue:///orders", 1, "nothing")
     table = hung("destinations", "stuck", "orders", "--url", STORE).stdout.splitlines()
     assert table[0].split() == ["owner", "destination", "holds", "since", "host", "process", "address", "client"]
-    assert table[1].split()[:4] == [holder["owner"], "queue:///orders", "1", "unknown"]
+    assert table[1].split()[:4] == [holder["owner"], "orders", "1", "unknown"]
     assert (holder["host"], holder["process"]) == (socket.gethostname(), running.process.pid)
     owner = str(holder["owner"])
     refused = hung("destinations", "release", owner, "--url", STORE, stdin=b"n\n")

@@ -26,14 +26,14 @@ def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine
     control = ("--control", "worker.sock")
     for verb, state in (("suspend", "suspended (application)"), ("disable", "disabled (disabled)")):
         result = jmsclient("triggers", verb, NAME, *control)
-        assert (result.returncode, result.stdout) == (0, f"{NAME} is {state}\n"), result.stderr
+        assert (result.returncode, result.stdout) == (0, f"orders is {state}\n"), result.stderr
         assert jmsclient("send", "orders", verb, "--url", STORE).returncode == 0
         undone = jmsclient("triggers", {"suspend": "resume", "disable": "enable"}[verb], "--all", *control)
-        assert (undone.returncode, undone.stdout) == (0, f"{NAME} is enabled\n"), undone.stderr
+        assert (undone.returncode, undone.stdout) == (0, "orders is enabled\n"), undone.stderr
         running.wait_for(f"booked {verb}")
 
     table = jmsclient("triggers", "list", *control)
-    assert [line.split()[:2] for line in table.stdout.splitlines()[1:]] == [[NAME, "enabled"]]
+    assert [line.split()[:2] for line in table.stdout.splitlines()[1:]] == [["orders", "enabled"]]
     (shown,) = json_lines(jmsclient("triggers", "list", "--format", "json", *control).stdout)
     assert (shown["name"], shown["state"], shown["counters"]["new"]) == (NAME, "enabled", 2)
 

@@ -17,7 +17,6 @@ TREES = {
 }
 SHARED = {
     "Command": "a history command; the name that Django requires for a management command",
-    "Migration": "the name that Django requires in each migration",
     "Session": "a session of Jakarta Messaging, as applications have it; a session of AMQP, as the protocol's engine has it",
 }
 """Class names that may be used twice, each with the reason."""
@@ -27,13 +26,15 @@ LEADING_PRONOUN = re.compile(r"(It|Its|They|Them|Their|Those|These|That|Of them|
 def test_class_names_are_unique() -> None:
     """If this test fails, give the newer class a name that is clear without its module.
 
-    `jmsclient.aio` is exempt, because it repeats the public names for its asyncio counterparts.
+    `jmsclient.aio` is exempt, because it repeats the public names for its asyncio counterparts. So is `Migration`, the name that
+    Django requires in each migration.
     """
     paths_by_name: dict[str, list[str]] = defaultdict(list)
     for path, tree in TREES.items():
         for node in tree.body:
             if isinstance(node, ast.ClassDef) and not (path.startswith("jmsclient/aio/") and node.name in jmsclient.__all__):
                 paths_by_name[node.name].append(path)
+    del paths_by_name["Migration"]
     assert {name: paths for name, paths in paths_by_name.items() if len(paths) > (2 if name in SHARED else 1)} == {}
 
 

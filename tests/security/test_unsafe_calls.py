@@ -12,6 +12,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 EXEMPT_FILES = {
+    "backends/jmsclient_amqp/links/stream_position.py",  # reads the position that this library wrote
     "jmsclient/cli/demo.py",  # reads the journal that its own workers write
     "jmsclient/history/sql/marks.py",  # reads marks that this library wrote
     "jmsclient/history/sql/rows.py",  # reads rows that this library wrote

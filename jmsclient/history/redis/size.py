@@ -41,7 +41,7 @@ class _Completion(NamedTuple):
     weight: float
 
 
-class _Sample:
+class _SizeSample:
     """Counts keys and keeps the first `limit`. SCAN returns keys in the order of their hashes, so these are a fair sample."""
 
     def __init__(self, limit: int) -> None:
@@ -70,7 +70,7 @@ class SizeSurvey:
 
     def add_server(self, pages: Iterable[list[bytes]], execute: Execute) -> None:
         """Add the keys of one server. `execute` sends requests to that server."""
-        entries, buckets = _Sample(SAMPLED_ENTRIES), _Sample(SAMPLED_BUCKETS)
+        entries, buckets = _SizeSample(SAMPLED_ENTRIES), _SizeSample(SAMPLED_BUCKETS)
         for page in pages:
             entries.add(list(filter(is_full_entry, page)))
             buckets.add(list(filter(is_bucket, page)))
@@ -175,17 +175,19 @@ class GrowthCheck:
         projected: Counter[str] = Counter()
         with self._lock:
             now = time.monotonic()
-            if now - self._samples[-1][0] >= GROWTH_INTERVAL:
-                since, earlier = self._samples[0]
-                for trigger, total in (self._totals - earlier).items():
-                    projected[self._keys.mark(trigger)] += round(total / (now - since))
-                self._samples.append((now, self._totals.copy()))
+            if now - self._samples[-1][0] < GROWTH_INTERVAL:
+                return projected
+            since, earlier = self._samples[0]
+            growth = self._totals - earlier
+            self._samples.append((now, self._totals.copy()))
+        for trigger, total in growth.items():
+            projected[self._keys.mark(trigger)] += round(total / (now - since))
         return projected
 
     def _other_workers(self) -> Iterator[tuple[str, int]]:
         for notice in self._board.read(GROWTH):
             if notice.name != self._name():
-                with suppress(ValueError, TypeError, AttributeError):  # the notice has another format
+                with suppress(ValueError, TypeError, AttributeError, RecursionError):  # the notice has another format
                     yield from [(mark, int(size)) for mark, size in json.loads(notice.text).items()]
 
     def _limit(self, pool: Any) -> int:

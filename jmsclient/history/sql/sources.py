@@ -33,7 +33,6 @@ from jmsclient.history.failures import (
 from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.drivers import (
     DRIVERS,
-    EXPECTED_SOURCE,
     autocommits,
     driver_name,
     driver_of,
@@ -469,16 +468,3 @@ def free_slots(pool: Any) -> float:
         return 0
     overflow = getattr(pool, "_max_overflow", 0)
     return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
-
-
-def open_source(source: Any, watchdog: Watchdog, limit: float) -> SqlSource:
-    """Return the `SqlSource` for an Engine or a connect function. Raises ConfigurationError for any other object."""
-    if hasattr(source, "sync_engine"):
-        from jmsclient.history.sql.async_engine import AsyncEngineSource
-
-        return AsyncEngineSource(source, watchdog, limit)
-    if hasattr(source, "dialect") and hasattr(source, "connect"):
-        return EngineSource(source, watchdog, limit)
-    if callable(source):
-        return DriverSource(source, watchdog, limit)
-    raise ConfigurationError(f"SqlHistory(<{type(source).__name__}>): expected {EXPECTED_SOURCE}; pass a URL to open_history")

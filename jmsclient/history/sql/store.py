@@ -50,7 +50,8 @@ from jmsclient.history.sql.handler_runs import HandlerRuns, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import list_namespaces, parked_from_row
 from jmsclient.history.sql.size import measure_size
-from jmsclient.history.sql.sources import open_source, reset_session
+from jmsclient.history.sql.source_factory import open_source
+from jmsclient.history.sql.sources import reset_session
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock

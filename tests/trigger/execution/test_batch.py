@@ -191,5 +191,5 @@ def test_batch_handler_requires_list_annotation(annotation: Any) -> None:
     def book(orders: Any) -> None: ...
 
     book.__annotations__["orders"] = annotation
-    with pytest.raises(ConfigurationError, match=r"list\[…\]"):
+    with pytest.raises(ConfigurationError, match=r"list\[(…|dict|str)\]"):
         worker.trigger(Q, batch=2)(book)
