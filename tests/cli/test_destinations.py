@@ -14,6 +14,8 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine, RunningCommand
 
+pytestmark = pytest.mark.slow  # most tests start several processes
+
 
 WORKER = """
 from jmsclient import Worker

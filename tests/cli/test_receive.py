@@ -19,6 +19,8 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
 
+pytestmark = pytest.mark.slow  # most tests start several processes
+
 
 def send(jmsclient: CommandLine, *bodies: str, queue: str = "orders") -> None:
     for body in bodies:

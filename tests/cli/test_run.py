@@ -69,6 +69,7 @@ def test_readme_worker_has_at_most_twelve_lines() -> None:
     assert len([line for line in readme_worker().splitlines() if line.strip()]) <= 12
 
 
+@pytest.mark.slow
 def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmsclient: CommandLine) -> None:
     """Buffered messages are redelivered with an unchanged delivery count (RA-14)."""
     jmsclient.write("app.py", SLOW_APP.format(seconds=0.5, concurrency=1))
@@ -246,6 +247,7 @@ def book(body: str, delivery: Delivery) -> None:
 """
 
 
+@pytest.mark.slow
 def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAIN_APP.format(grace=60.0, hangs=False, quick=False))
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
@@ -270,6 +272,7 @@ def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: Comm
     assert sorted(written, key=int) == [str(number) for number in range(20)]
 
 
+@pytest.mark.slow
 def test_hung_handlers_message_is_redelivered_after_the_grace_period(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAIN_APP.format(grace=1.0, hangs=True, quick=True))
     send(jmsclient, "0")
@@ -318,6 +321,7 @@ async def book(body: str, delivery: Delivery) -> None:
 """
 
 
+@pytest.mark.slow
 def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", ASYNC_APP)
     for body in ("short", "long", "never begun"):
@@ -363,6 +367,7 @@ def book(body: str) -> None:
 
 
 @pytest.mark.rule("TR-69")
+@pytest.mark.slow
 def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine) -> None:
     """With the default settings, waiting for the killed worker's lease would block the trigger."""
     jmsclient.write("app.py", HANGING_APP)

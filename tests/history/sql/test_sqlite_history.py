@@ -232,6 +232,7 @@ def test_operation_timeout_shortens_wait_for_locked_file(tmp_path: Path) -> None
         assert 0.1 < min(durations) < 1.5
 
 
+@pytest.mark.slow
 def test_several_processes_can_create_file_concurrently(tmp_path: Path) -> None:
     program = "import sys; from jmsclient.history import open_history; open_history(sys.argv[1]).claim('t', sys.argv[2])"
     url = f"sqlite:{tmp_path / 'history.db'}"

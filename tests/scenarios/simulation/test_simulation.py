@@ -42,6 +42,7 @@ def test_every_trigger_setting_is_randomized_or_explicitly_exempt() -> None:
     assert all(EXEMPT.values())
 
 
+@pytest.mark.slow
 def test_seed_gives_same_trace_regardless_of_earlier_schedules() -> None:
     full_run = simulate("--schedules", 60, "--trace", PYTHONHASHSEED="1")
     second_half = simulate("--first", 30, "--schedules", 30, "--trace", PYTHONHASHSEED="2").stdout.splitlines()
