@@ -80,8 +80,9 @@ def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilit
                 declaration.name,
                 f"the topic or selector of subscription {name!r} has changed, "
                 f"so trigger {display_name(declaration.name)!r} now consumes "
-                f"{current!r}. The old subscription keeps its messages and collects more. Let the old version finish them, "
-                f"then run: {unsubscribe_command(previous)}",
+                # An old version that restarts during a deploy gets here too, and `previous` is then the new version's.
+                f"{current!r}. {previous!r} keeps its messages and collects more. If the version that consumes it is being "
+                f"retired, let it finish them, then run: {unsubscribe_command(previous)}",
             )
 
 
