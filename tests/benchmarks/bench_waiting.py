@@ -84,8 +84,8 @@ def bare_tasks(size: Size) -> float:
 
 
 RATIOS = (
-    Ratio(name="waiting: 32 handlers that wait 5 ms, to 32 bare threads", ours=trigger(wait), theirs=bare_threads, target=0.85),
+    Ratio(name="slots: 32 handlers that wait 5 ms, to 32 bare threads", ours=trigger(wait), theirs=bare_threads, target=0.85),
     Ratio(
-        name="waiting: 32 async handlers that wait 5 ms, to 32 bare tasks", ours=trigger(wait_async), theirs=bare_tasks, target=0.85
+        name="slots: 32 async handlers that wait 5 ms, to 32 bare tasks", ours=trigger(wait_async), theirs=bare_tasks, target=0.85
     ),
 )
