@@ -12,8 +12,10 @@ import pytest
 import sqlalchemy
 
 from jmsclient import ConfigurationError, Delivery, Message, Middleware, Retry, TransientError, Worker
+from jmsclient.errors import MessageTooLargeError, SendError
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.sql.drivers import database_of, run
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import named, verbs
@@ -120,6 +122,18 @@ def test_failed_message_leaves_no_writes_and_the_others_complete_once(shop, even
 def test_handler_that_commits_fails_its_whole_batch_and_does_not_run_again(shop):
     shop.process(lambda _, connection: connection.commit(), retry=Retry(times=1, on=(Exception,), first=0.01))
     assert (shop.calls, shop.booked, sorted(shop.sent(ERRORS))) == (["abcd"], ORDERS, ORDERS)
+
+
+def test_refused_send_fails_only_its_message(shop, monkeypatch):
+    def send(sender, destination, contents, deadline=None, real=SenderCache.send):
+        if destination.name == "invoices" and any(content.body() == "b" for content in contents):
+            raise SendError("refused", unsent=[content.message_id for content in contents]) from MessageTooLargeError("too large")
+        real(sender, destination, contents, deadline)
+
+    monkeypatch.setattr(SenderCache, "send", send)
+    shop.process()
+    assert (shop.calls, shop.booked, shop.sent(ERRORS)) == (["abcd", "acd"], OTHERS, ["b"])
+    assert set(shop.sent(INVOICES)) == set(OTHERS)
 
 
 def test_constraint_violation_fails_only_its_message(shop):

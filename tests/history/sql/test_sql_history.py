@@ -19,6 +19,7 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseL
 from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.sql.drivers import errors_of, raw_connection, run
+from jmsclient.history.sql.sources import connect_error
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -438,6 +439,13 @@ class TakenOverHistory(SqlHistory):
             run(connection, "UPDATE jmsclient_entries SET token = 'theirs' WHERE id = ?", (completion.id,))
         with super().transaction(completion) as transaction:
             yield transaction
+
+
+def test_servers_refusal_of_a_connection_is_shown() -> None:
+    class ProgrammingError(Exception):
+        sqlstate = "42P05"
+
+    assert "already exists" in str(connect_error(ProgrammingError("prepared statement already exists")))
 
 
 class FailingCommitHistory(SqlHistory):
