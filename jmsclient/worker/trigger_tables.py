@@ -27,6 +27,12 @@ def _parse_history(text: str) -> str | None:
     return TEST_HISTORY_URL if in_test() else text
 
 
+def _parse_subscription(text: str) -> str | None:
+    if text.lower() == "true":
+        raise ValueError('expected the name of a subscription, such as "billing", or false')
+    return None if text.lower() == "false" else text
+
+
 @cache
 def _parsers() -> dict[str, ValueParser]:
     annotations = get_type_hints(TriggerSettings) | get_type_hints(TriggerOptions, localns={"Message": Message})
@@ -36,6 +42,7 @@ def _parsers() -> dict[str, ValueParser]:
     return {
         **plain_parsers(annotations),
         "history": _parse_history,
+        "subscription": _parse_subscription,
         "error_destination": parse_destination,
         "concurrency": SETTINGS["concurrency"].parse,
     }
