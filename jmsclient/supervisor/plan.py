@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from jmsclient.destination import Topic
+from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.transport.failover import is_failover
@@ -34,7 +34,7 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
             names.append(name)
         if reason is not None:
             single_process_triggers += 1
-            text = f"trigger {name!r} runs in one process only, because {reason}"
+            text = f"trigger {display_name(name)!r} runs in one process only, because {reason}"
             emit("worker", "not_spread", text, level=logging.WARNING, trigger=name)
     return [names for names in names_by_process if names] or [[]]  # without triggers, start one child, which reports the error
 

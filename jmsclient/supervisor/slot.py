@@ -7,6 +7,7 @@ import random
 import threading
 from dataclasses import replace
 
+from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.supervisor.assignment import Assignment
@@ -97,7 +98,7 @@ class ProcessSlot:
             return
         self._started = now
         self._backoff.opened(now)
-        text = f"process {self.number} (pid {child.pid}) starts with {', '.join(self.assignment.triggers)}"
+        text = f"process {self.number} (pid {child.pid}) starts with {', '.join(map(display_name, self.assignment.triggers))}"
         emit("worker", "process_started", text, process=self.number, pid=child.pid)
 
     def _schedule_restart(self, now: float, reason: str) -> None:

@@ -89,6 +89,7 @@ def test_supervisor_distributes_triggers_and_aggregates_metrics_and_control(jmsc
 
     assert (len(pids_that_printed(running, "begun")), len(pids_that_printed(running, "step"))) == (2, 1)
     assert "trigger 'steps' runs in one process only" in running.text()
+    assert "starts with jobs" in running.text()
     wait_for_status(f"{url}/readyz", 200, "ready")
     assert get(f"{url}/metrics")[0] == 401
     wait_for_metrics("jmsclient_processes 2.0", 'jmsclient_destination_messages_current{destination="queue:///jobs"} 4.0')

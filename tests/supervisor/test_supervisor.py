@@ -42,6 +42,13 @@ def test_only_unordered_shareable_triggers_run_in_every_process(
     assert advice in caplog.text if advice else "one process only" not in caplog.text
 
 
+def test_single_process_warning_shows_the_plain_queue_name(caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+    worker.trigger("orders")(lambda: None)
+    assert distribute_triggers(worker, 2) == [["queue:///orders"]]
+    assert "trigger 'orders' runs in one process only" in caplog.text
+
+
 @pytest.mark.rule("OP-5")
 @pytest.mark.parametrize(
     ("worker", "reason"),
