@@ -53,6 +53,12 @@ def test_network_errors_are_logged_once_after_the_quiet_period(monkeypatch, capl
     assert (log.reason, len(caplog.records)) == ("reset after 2 s; refused", 2)
 
 
+def test_failed_attempt_names_the_broker_once(monkeypatch, caplog):
+    monkeypatch.setattr(failures, "QUIET_PERIOD", 0)
+    failures.ConnectFailures(jmsclient.clock.SYSTEM_CLOCK).record("amqp://one", ConnectionLostError("amqp://one: refused"))
+    assert caplog.messages == ["cannot connect to amqp://one: refused; still trying"]
+
+
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("source", ["function", "file"])

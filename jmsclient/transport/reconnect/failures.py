@@ -37,5 +37,5 @@ class ConnectFailures:
         key = broker, re.sub(r"[\da-f]*\d[\da-f]*", "", text)
         if key not in self._logged and len(self._logged) < MAX_LOGGED_REASONS:
             self._logged.add(key)
-            text = f"cannot connect to {broker}: {text}; still trying"
+            text = f"cannot connect to {broker}: {text.removeprefix(f'{broker}: ')}; still trying"
             emit("connection", "reconnect_failed", text, level=logging.WARNING, error_type=type(error).__name__)
