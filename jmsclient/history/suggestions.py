@@ -43,9 +43,8 @@ def _url_argument(display_url: str | None, noun: str = "history") -> tuple[str, 
     """Return the quoted URL for a command, and a note for the reader. The URL is empty if the command must use the settings."""
     if display_url is None:
         return "URL", f" with the {noun}'s URL"
-    if HIDDEN not in display_url:
-        return quote_argument(display_url, "URL"), ""
     with suppress(ConfigurationError):
-        if redact(read_settings()["history"] or "", details=False) == display_url:
+        configured = read_settings()["history"] or ""
+        if configured != display_url == redact(configured, details=False):  # it has credentials, or options such as `confirm`
             return "", " in the worker's environment"
-    return quote_argument(display_url, "URL"), f" with the {noun}'s credentials"
+    return quote_argument(display_url, "URL"), f" with the {noun}'s credentials" if HIDDEN in display_url else ""

@@ -63,8 +63,8 @@ def test_logged_command_fits_the_message_and_omits_credentials(parked_id, reason
     assert "secret" not in text
 
 
-def test_logged_command_leaves_a_secret_url_to_the_environment_that_has_it(monkeypatch):
-    url = "redis://ada:secret@history.invalid:6379/2"
+@pytest.mark.parametrize("url", ["redis://ada:secret@history.invalid:6379/2", "redis://history.invalid/2?confirm=fsync"])
+def test_logged_command_leaves_credentials_and_options_to_the_environment_that_has_them(monkeypatch, url):
     monkeypatch.setenv("JMSCLIENT_HISTORY", url)
     with open_history(url) as history:
         text = instructions(history, "queue:///orders", "7", "abandoned")
