@@ -105,7 +105,7 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     (stats,) = terminal.json("stats", name)
     assert (stats["messages_current"], stats["messages_pending"], stats["messages_high"]) == (2, 1, None)
     row = terminal.output("stats", name).splitlines()[1].split()
-    assert row[:5] == [f"queue:///{name}", "2", "1", "?", "3"]
+    assert row[:5] == [name, "2", "1", "?", "3"]
     assert any(row.startswith(f"{name} ") for row in terminal.output("stats").splitlines())
     refused = terminal("move", name, f"live.{name}")
     assert refused.returncode == 1
@@ -138,7 +138,7 @@ def test_artemis_refuses_to_pause_production(terminal: DestinationsCommand, name
 def test_broker_j_moves_and_releases_without_pausing(terminal: DestinationsCommand, name: str, sent: list[str], hung: str) -> None:
     """The move runs while a consumer is active, and the consumer keeps its unacknowledged message."""
     assert f"queue:///{name}" in terminal.output("list").splitlines()
-    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
+    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [name, "2", "1", "3", "3"]
     rows = terminal.output("stats").splitlines()
     assert [row.split()[:4] for row in rows if row.startswith("topic:///topic.1 ")] == [["topic:///topic.1", "?", "?", "?"]]
     refused = terminal("pause", "consumption", name)
@@ -161,7 +161,7 @@ def test_broker_j_moves_and_releases_without_pausing(terminal: DestinationsComma
 def test_rabbitmq4_supports_stats_and_move_but_not_list(
     terminal: DestinationsCommand, name: str, sent: list[str], hung: str
 ) -> None:
-    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
+    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [name, "2", "?", "?", "?"]
     assert terminal.output("move", name, f"live.{name}").splitlines() == [
         f"moved {message_id}" for message_id in sent if message_id != hung
     ]
