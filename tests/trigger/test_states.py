@@ -235,3 +235,35 @@ def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) 
         assert time.monotonic() - started_at < 30  # the resolver would block for 60 seconds
     finally:
         proceed.set()
+
+
+@pytest.mark.rule("TR-61")
+@pytest.mark.parametrize("fails", [False, True], ids=["hangs", "fails"])
+def test_message_returned_by_disable_does_not_count_as_read_ahead(
+    backend: ScriptedBackend, events: list[Event], monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    """The broker has the message again, so the trigger must not report it as lost or discarded."""
+    monkeypatch.setattr("jmsclient.worker.run.DEFAULT_GRACE", 0.05)
+    started, proceed = threading.Event(), threading.Event()
+    worker = Worker(backend.url, history="memory:")
+
+    @worker.trigger(Q, on_error="redeliver")
+    def book(body: str) -> None:
+        started.set()
+        assert proceed.wait(60)
+        raise ValueError(body)
+
+    worker.start()
+    backend.deliver(Q, "1")
+    assert started.wait(30)
+    running = worker.triggers[Q].pipeline._parts.in_flight.running
+    assert worker.triggers[Q].disable(grace=0.0) == 1
+    (item,) = running.values()
+    item.arrival.settled = True  # as the AMQP backend does when the session closes
+    if fails:
+        proceed.set()
+        wait_until(lambda: not running)
+    report = worker.stop()
+    proceed.set()
+    assert report.triggers[0].unfinished == (0 if fails else 1)
+    assert not {event.name for event in events} & {"discarded", "taken_message_gone"}

@@ -297,7 +297,7 @@ class Shutdown:
         if self._declaration.transacted:  # a transacted lane has no read ahead, and its settled messages belong to a transaction
             return []
         items = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
-        return [item.arrival for item in items if item.arrival.settled and item.parked is None]
+        return [item.arrival for item in items if item.is_taken and item.parked is None]
 
     def _cancel_after_grace(self, now: float) -> bool:
         """Cancel the async handlers, and allow them `CLEANUP_TIMEOUT` seconds to finish. Return True when the wait is over."""
@@ -317,6 +317,8 @@ class Shutdown:
         """Release all messages to the broker after the grace period, and let the running handlers continue."""
         self._deadline = None
         self._in_flight.settle()
+        for item in (*self._claim_batcher.waiting.values(), *self._in_flight.running.values()):
+            item.returned = not item.is_taken
         self._close_intake()
         self._in_flight.detached = True
         self.all_released.wake()

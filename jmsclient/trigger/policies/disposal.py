@@ -225,7 +225,7 @@ class Disposal:
         item.copying = True
         destinations, delay = list(destinations), COPY_RETRY_DELAY
         while (refusal := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
-            is_taken = item.arrival.settled and not self._declaration.transacted
+            is_taken = item.is_taken and not self._declaration.transacted
             if (_is_permanent(refusal) or is_taken) and (self._declaration.durable or (self._may_reject() and not is_taken)):
                 item.copying = False
                 return (yield from self._reject_or_park(item, reason, error, refusal))
@@ -376,7 +376,7 @@ class Disposal:
         self, item: WorkItem, error: BaseException, wait: float = 0.0, reason: str = "handler_failed"
     ) -> PolicySteps:
         """Redeliver a message whose history transaction did not commit, or park it if read ahead has taken it from the broker."""
-        if not item.arrival.settled:
+        if not item.is_taken:
             return (yield from self.redeliver(item, error, wait, reason))
         self._counters.in_doubt += 1
         self.report_in_doubt(item, "not_committed", "park")

@@ -232,7 +232,7 @@ class FailurePolicy:
         Return False for a taken message, which the broker no longer has, unless DELIVER_CURRENT allows discarding it (RA-16).
         """
         policy = self._declaration.destination.read_ahead_close_policy
-        return not item.arrival.settled or item.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
+        return not item.is_taken or item.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT
 
     # -- transactions and sends (TR-36, TR-37) -------------------------------------------------------------------------
 

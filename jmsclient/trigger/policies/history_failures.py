@@ -135,7 +135,7 @@ class HistoryFailurePolicy:
     def cancelled(self, item: WorkItem) -> PolicySteps:
         """Release the claim of a cancelled handler whose transaction has rolled back, so that its redelivery runs at once."""
         assert item.call.error is not None
-        if item.arrival.settled:
+        if item.is_taken:
             return (yield from self._disposal.redeliver_uncommitted(item, item.call.error))
         yield from self._disposal.release(item, State.RETRYING)
         return Redeliver(RETRY)

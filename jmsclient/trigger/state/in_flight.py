@@ -192,7 +192,7 @@ class InFlight:
         if self.copy_waiters.callbacks:
             self._notify_copies(item)
         # The broker no longer has a message that was taken or pre-settled (IF-39).
-        if item.arrival.settled and not self._context.declaration.transacted:
+        if item.is_taken and not self._context.declaration.transacted:
             text = f"is lost ({outcome.reason or 'its trigger is stopping'}): read ahead had already acknowledged it"
             self.emit(
                 "taken_message_gone",

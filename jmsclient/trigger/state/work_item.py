@@ -102,6 +102,8 @@ class WorkItem:
     resolved: bool = False
     """Whether the resolver has classified the message as New."""
     retries: int = 0
+    returned: bool = False
+    """Whether disabling the trigger has returned the message to the broker (TR-61)."""
     runs_alone: bool = False
     """Whether the message gets a call of its own, because it may have made its batch's transaction fail."""
     earlier_runs: int = 0
@@ -118,6 +120,11 @@ class WorkItem:
         self.id = id
         self.source = source
         self.token = token
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether the broker no longer has the message. A backend may also mark a returned message as settled."""
+        return self.arrival.settled and not self.returned
 
     @property
     def items(self) -> Sequence[WorkItem]:

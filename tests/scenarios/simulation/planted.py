@@ -187,7 +187,7 @@ PLANTED = {
     ),
     "failed-commit-loses-a-taken-message": PlantedFault(
         "trigger.policies.disposal:Disposal.redeliver_uncommitted",
-        "not item.arrival.settled",
+        "not item.is_taken",
         "True",
         "nothing_is_lost",
         {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
