@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -222,11 +222,12 @@ def reconcile(
     with closing(sqlite3.connect(folder / "ledger.db")) as ledger:
         announced = Counter(id for (id,) in ledger.execute("SELECT departure FROM announcements"))  # noqa: A001
     events: Counter[str] = Counter()
-    for line in (folder / "journal.jsonl").read_text(encoding="utf-8").splitlines():
-        entry = json.loads(line)
-        events[entry["event"] + (f":{entry['answer']}" if entry.get("answer") else "")] += 1
+    for line in (folder / "journal.jsonl").read_text(encoding="utf-8", errors="replace").splitlines():
+        with suppress(ValueError):  # a kill may have cut the line short
+            entry = json.loads(line)
+            events[entry["event"] + (f":{entry['answer']}" if entry.get("answer") else "")] += 1
     journal_check = JournalCheck()
-    journal_check.read((folder / "journal.jsonl").read_text(encoding="utf-8").splitlines())
+    journal_check.read((folder / "journal.jsonl").read_text(encoding="utf-8", errors="replace").splitlines())
     parked = {item.id for item in history.in_doubt(TRIGGER)}
     unconsumed, dead_lettered = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.error_queue))
     ids = [departure_id(row) for row in rows]

@@ -15,6 +15,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -171,6 +172,11 @@ class Journal:
 
     def _open(self) -> None:
         self._file = open_for_append(self.path)
+        # A process that was killed while it wrote may have left half a line, which must not swallow the next event.
+        if size := os.fstat(self._file).st_size:
+            with suppress(OSError), open(self.path, "rb") as file:
+                file.seek(size - 1)
+                self._ends_mid_line = file.read(1) not in (b"\n", b"")
 
     def _close(self) -> None:
         file, self._file = self._file, None

@@ -321,3 +321,14 @@ def content_with_id(id_: str) -> Any:
     from jmsclient.message import MessageKind, PlainContent
 
     return PlainContent(kind=MessageKind.TEXT, body="fine", message_id=id_)
+
+
+def test_half_line_of_a_killed_process_does_not_swallow_the_next_event(path: Path) -> None:
+    path.write_bytes(b'{"event": "cut sh')
+    journal = Journal(path)
+    journal.start()
+    emit("worker", "started", "text")
+    journal.stop()
+    half_line, *lines = path.read_text(encoding="utf-8").splitlines()
+    assert half_line == '{"event": "cut sh'
+    assert "started" in [json.loads(line)["event"] for line in lines]
