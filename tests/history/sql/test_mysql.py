@@ -183,6 +183,7 @@ def test_user_with_only_data_privileges_can_work_and_a_wrong_password_is_explain
     address = f"{parts.hostname}:{parts.port}{parts.path}"
     with open_history(f"mariadb+pymysql://{name}:{quote(password, safe='')}@{address}", namespace=name) as limited:
         handle(limited, "1", sell)
+        limited.trust()  # another test may have restarted the server
         assert complete(limited, "a", "").done
         assert (drain(limited.outbox), limited.decided(ORDERS), limited.trust(), sold(url)) == ([b"a0"], [], False, [1, 0])
     with open_history(f"mysql://{name}:s3cret@{address}") as refused, pytest.raises(HistoryUnavailableError) as raised:

@@ -78,7 +78,8 @@ class HistoryServer:
         if isinstance(command, Claim):
             return self._claim(command)
         (reply,) = self.store.exchange([command])
-        if reply.done and isinstance(command, Park):
+        # A dead letter that is retried through the history is parked with a decision. A duplicate only adds its copy to that entry.
+        if reply.done and isinstance(command, Park) and not (reply.entry and reply.entry.decision == "new"):
             self.ever_parked.add(order_in(command.id))
         return reply
 
