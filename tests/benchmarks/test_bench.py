@@ -24,8 +24,9 @@ def run(folder: Path, *arguments: str, timeout: float = 110) -> tuple[str, list[
     return result.stdout + result.stderr, [json.loads(line) for line in lines]
 
 
+@pytest.mark.timeout(600)  # runs about sixty benchmarks, many of which start a server
 def test_bench_prints_table_and_writes_one_line_per_ratio(tmp_path: Path) -> None:
-    output, lines = run(tmp_path, "--without", "frameworks", "--without", "Artemis")  # these start brokers
+    output, lines = run(tmp_path, "--without", "frameworks", "--without", "Artemis", timeout=580)  # these start brokers
     assert len(lines) >= 15
     for line in lines:
         assert line["ratio"] >= 0  # rounding can give 0

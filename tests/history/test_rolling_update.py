@@ -26,6 +26,11 @@ HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 (ARCHIVE,) = (HERE / "versions").glob("*.tar.xz")
 
+# The older version does not support MySQL.
+pytestmark = pytest.mark.parametrize(
+    "shared_url", ["sqlite", *(pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql"))], indirect=True
+)
+
 
 class WorkerProcess:
     """A worker process of one version. `output` collects the lines that it prints."""

@@ -79,7 +79,7 @@ def test_other_processes_reach_a_worker_and_ctrl_c_stops_it(project, flags):
 @pytest.mark.slow
 def test_reload_restarts_the_worker_gracefully(project):
     send(project, "first")
-    running = project.start("run", "app:worker", "--reload")
+    running = project.start("run", "app:worker", "--reload", "--log-format", "json")
     running.wait_for("v1 booked first")
     project.write("saving", APP + "print('v2 loaded', flush=True)").replace(project.folder / "app.py")
     running.wait_for("v2 loaded")
