@@ -74,6 +74,7 @@ def test_interrupted_transactions_are_atomic(tmp_path_factory: pytest.TempPathFa
         producer = session.create_producer("out", send_timeout=1.0)
 
         def work() -> None:
+            session.rollback()  # the rollback after an interruption may have been interrupted too
             message = consumer.receive(0.05)
             if message is None:
                 return
