@@ -58,7 +58,7 @@ def closed_port():
 @pytest.fixture(scope="module", autouse=True)
 def _java(closed_port):
     with pytest.raises(ConnectionLostError, match=r"2538 \(MQRC_HOST_NOT_AVAILABLE\): retry"):
-        connect(f"ibmmq://127.0.0.1:{closed_port}/QM1?channel=DEV.APP")
+        connect(f"ibmmq://127.0.0.1:{closed_port}/QM1?channel=DEV.APP", request_timeout=150)  # Java starts here
 
 
 def assert_reaches(url, server):
