@@ -107,12 +107,12 @@ class MemoryHistory(DocumentHistory):
         with self._lock:
             self._check_open()
             now = self._clock.monotonic()
-            names = [
+            names = (
                 source if source == positions.SOURCE else record.stored.state.value
                 for (_, source, _), record in self._records.items()
                 if record.stored.expires_at > now
-            ]
-        return dict(Counter(names))
+            )
+            return dict(Counter(names))
 
     def close(self) -> None:
         with self._lock:
