@@ -58,7 +58,7 @@ def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
     with tempfile.TemporaryDirectory(prefix="bench-sql-") as folder:
         sqlite = engine == "SQLite"
         if sqlite:
-            connect = partial(sqlite3.connect, Path(folder, "shop.db"), 60)
+            connect = partial(sqlite3.connect, Path(folder, "shop.db"), timeout=60)
         else:
             connect = partial(mariadb.connect, _mariadb()) if engine == "MariaDB" else partial(psycopg.connect, _server(fsync))
         with closing(connect()) as connection, closing(connection.cursor()) as cursor:

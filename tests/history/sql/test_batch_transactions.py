@@ -79,7 +79,7 @@ def order(name, body=None):
 def shop(request, tmp_path):
     with ScriptedBackend() as backend, ExitStack() as stack:
         if request.param == "sqlite":
-            source = partial(sqlite3.connect, tmp_path / "shop.db", TIMEOUT)
+            source = partial(sqlite3.connect, tmp_path / "shop.db", timeout=TIMEOUT)
         elif request.param == "psycopg":
             source = partial(psycopg.connect, request.getfixturevalue("postgresql_url"))
         elif request.param == "pymysql":
