@@ -34,7 +34,7 @@ class TaskBridge:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self._requests: asyncio.Queue[Callable[[], Awaitable[Any]] | None] = asyncio.Queue()
-        """What the function asks the task to await, and None once the function has ended."""
+        """The awaitable that the function passes to the task, or None once the function has ended."""
         self._replies: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
         self._error: BaseException | None = None
         self._cancellation: asyncio.CancelledError | None = None

@@ -24,7 +24,7 @@ AsyncMethod = Callable[..., Awaitable[Any]]
 
 
 class StatementResult(NamedTuple):
-    """What a DB-API cursor reports after a statement."""
+    """The result of a statement, as a DB-API cursor reports it."""
 
     description: Sequence[Any] | None
     rows: Sequence[Any]

@@ -38,7 +38,7 @@ _SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
 
 
 class MonitorContext(NamedTuple):
-    """What a history provides to the monitor of a transaction. `TransactionMonitor` describes the fields."""
+    """The values that a history passes to the monitor of a transaction. `TransactionMonitor` describes the fields."""
 
     lease: float
     limit: float

@@ -1,4 +1,4 @@
-"""What differs between the databases of `SqlHistory`: one `Dialect` per database. Read `base.py` first."""
+"""The database-specific parts of `SqlHistory`, with one `Dialect` per database. Read `base.py` first."""
 
 from __future__ import annotations
 
