@@ -145,7 +145,7 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
 
 
 def _open_mysql(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
-    from jmsclient.history.sql import mysql_url
+    from jmsclient.history.sql.mysql import url as mysql_url
     from jmsclient.history.sql.store import SqlHistory
 
     try:

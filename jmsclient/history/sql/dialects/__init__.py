@@ -6,10 +6,10 @@ from typing import Any
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.sql.dialects.base import Dialect
-from jmsclient.history.sql.dialects.mysql import MysqlDialect
 from jmsclient.history.sql.dialects.postgresql import PostgresqlDialect
 from jmsclient.history.sql.dialects.sqlite import SqliteDialect
 from jmsclient.history.sql.drivers import database_of
+from jmsclient.history.sql.mysql.dialect import MysqlDialect
 
 DIALECTS: dict[str, Dialect] = {dialect.name: dialect for dialect in (PostgresqlDialect(), MysqlDialect(), SqliteDialect())}
 

@@ -19,10 +19,11 @@ from jmsclient.errors import HistorySetupError
 from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.failures import mysql_error_number
-from jmsclient.history.sql import marks, mysql_monitor, mysql_tables, statements
+from jmsclient.history.sql import marks, mysql_monitor, statements
 from jmsclient.history.sql.dialects.base import Dialect, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result, errors_of, raw_connection, run
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
+from jmsclient.history.sql.mysql import tables
 from jmsclient.history.sql.mysql_monitor import LOCK_NAME, MysqlMonitor
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORDER_INDEX
@@ -85,10 +86,10 @@ class MysqlDialect(Dialect):
     post_notice = _upsert(statements.POST_NOTICE)
 
     def history_schema(self) -> list[str]:
-        return list(mysql_tables.HISTORY)
+        return list(tables.HISTORY)
 
     def outbox_schema(self) -> list[str]:
-        return list(mysql_tables.OUTBOX)
+        return list(tables.OUTBOX)
 
     def table_bytes(self, connection: Any, table: str) -> int:
         run(connection, "/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the size for a day
@@ -99,7 +100,7 @@ class MysqlDialect(Dialect):
 
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         existing = {name for (name,) in run(connection, f"SELECT table_name {_TABLES}").rows}
-        return any(mysql_tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
+        return any(tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
 
     def check(self, connection: Any) -> None:
         engines = dict(run(connection, _WITHOUT_TRANSACTIONS).rows)

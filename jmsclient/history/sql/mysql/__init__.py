@@ -1,0 +1,1 @@
+"""MySQL and MariaDB. Read `dialect.py` first."""
