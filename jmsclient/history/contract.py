@@ -88,6 +88,8 @@ class DocumentHistory(ABC):
     """Whether `transaction` also accepts a sequence of completions, as a trigger with `batch` requires."""
     namespace: str = "default"
     """The name that separates the entries of unrelated workers."""
+    explicit_namespace: bool = False
+    """Whether the caller chose `namespace`. A worker checks a "default" that nobody chose against its own name."""
     display_url: str | None = None
     """The URL without credentials or options, for log lines. None if it is not known."""
     sends_ahead: bool = False
@@ -101,6 +103,12 @@ class DocumentHistory(ABC):
 
     The readiness check and the metrics report the stall.
     """
+
+    def _set_namespace(self, namespace: str | None) -> str:
+        """Record a constructor's `namespace` argument, and return the namespace to use."""
+        self.explicit_namespace = namespace is not None
+        self.namespace = "default" if namespace is None else namespace
+        return self.namespace
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check
         """Warn about store settings that could lose entries. An unreachable store is not an error here.

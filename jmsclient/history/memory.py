@@ -38,8 +38,8 @@ class Record(NamedTuple):
 class MemoryHistory(DocumentHistory):
     """A history that is not durable. Thread-safe, because one lock covers each exchange. `clock` provides the store's time."""
 
-    def __init__(self, *, namespace: str = "default", clock: Clock = SYSTEM_CLOCK) -> None:
-        self.namespace = namespace
+    def __init__(self, *, namespace: str | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
+        self._set_namespace(namespace)
         self._clock = precise(clock)
         self._lock = threading.Lock()  # guards `_records`, and is never held during I/O
         self._records: dict[Key, Record] = {}

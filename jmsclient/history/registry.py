@@ -22,12 +22,12 @@ URL_FORMS = (
 )
 
 
-def open_history(url: str, *, namespace: str = "default", operation_timeout: float = OPERATION_TIMEOUT) -> DocumentHistory:
+def open_history(url: str, *, namespace: str | None = None, operation_timeout: float = OPERATION_TIMEOUT) -> DocumentHistory:
     """Open a history. Thread-safe. A server is not contacted until the first use.
 
     Args:
         url: A history URL, such as `sqlite:history.db` or `redis://localhost`.
-        namespace: Separates the entries of unrelated workers.
+        namespace: Separates the entries of unrelated workers. Pass the worker's name. Default: "default".
         operation_timeout: The time limit of each store call, in seconds.
 
     Returns:
@@ -37,6 +37,12 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
         ConfigurationError: An argument is invalid, or the store's package is not installed.
         StoreError: The file is unusable. It is left unchanged.
     """
+    history = _open(url, "default" if namespace is None else namespace, operation_timeout)
+    history.explicit_namespace = namespace is not None
+    return history
+
+
+def _open(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     if not isinstance(url, str) or not url:
         raise ConfigurationError(
             f"history: got {'an empty string' if url == '' else type(url).__name__}; expected a URL: {URL_FORMS}"

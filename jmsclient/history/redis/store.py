@@ -79,7 +79,7 @@ class RedisHistory(DocumentHistory):
 
     Args:
         client: A `Servers` object, or a redis-py client without response decoding and retries. The history closes it.
-        namespace: Separates the entries of unrelated workers.
+        namespace: Separates the entries of unrelated workers. Pass the worker's name. Default: "default".
         display_name: The server's name in errors and events, without secrets.
         confirm: The confirmation that each write needs. Default: none.
         compact: Whether to store completed ids as compact entries. The history reads such entries in any case.
@@ -93,13 +93,13 @@ class RedisHistory(DocumentHistory):
         self,
         client: Any,
         *,
-        namespace: str = "default",
+        namespace: str | None = None,
         display_name: str = "redis",
         confirm: ConfirmPolicy | None = None,
         compact: bool = False,
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
-        self.namespace = namespace
+        namespace = self._set_namespace(namespace)
         if isinstance(client, redis.RedisCluster):
             raise ConfigurationError("RedisHistory does not take a RedisCluster client; use a redis+cluster:// URL")
         self._servers: Servers = client if isinstance(client, Servers) else SingleServer(client)
@@ -121,7 +121,7 @@ class RedisHistory(DocumentHistory):
         self.outbox = RedisOutbox(namespace, self._evaluate, self._scan)
 
     @classmethod
-    def from_url(cls, url: str, *, namespace: str = "default", operation_timeout: float = OPERATION_TIMEOUT) -> RedisHistory:
+    def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: float = OPERATION_TIMEOUT) -> RedisHistory:
         """Create a history for a Redis URL. It connects at first use. Raises ConfigurationError, without secrets."""
         address = parse_address(url, operation_timeout)
         return cls(

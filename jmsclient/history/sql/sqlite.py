@@ -60,11 +60,11 @@ class SqliteHistory(DocumentHistory):
         self,
         path: str | Path,
         *,
-        namespace: str = "default",
+        namespace: str | None = None,
         clock: BootClock | None = None,
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
-        self.namespace = namespace
+        namespace = self._set_namespace(namespace)
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), operation_timeout)
         self.display_url = f"sqlite:{file.path}"

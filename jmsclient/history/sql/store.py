@@ -83,7 +83,7 @@ class SqlHistory(DocumentHistory):
     Args:
         source: A SQLAlchemy Engine or AsyncEngine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient
             connection. The history opens its own connections from it.
-        namespace: Separates the entries of unrelated workers.
+        namespace: Separates the entries of unrelated workers. Pass the worker's name. Default: "default".
         create: Create missing tables at the first use. Otherwise, create them from `jmsclient.history.sql_tables.schema`.
         clock: Replaces the system clock in tests.
         operation_timeout: The time limit of each store call, in seconds.
@@ -100,12 +100,12 @@ class SqlHistory(DocumentHistory):
         self,
         source: Any,
         *,
-        namespace: str = "default",
+        namespace: str | None = None,
         create: bool = True,
         clock: BootClock | None = None,
         operation_timeout: float = OPERATION_TIMEOUT,
     ) -> None:
-        self.namespace = namespace
+        namespace = self._set_namespace(namespace)
         self._watchdog = Watchdog()
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._time_limit)
