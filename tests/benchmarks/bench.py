@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,29 +31,31 @@ import bench_testing
 import bench_trigger
 import bench_waiting
 import bench_workers
+from bench_against import CommitError, against
 from bench_pairs import PAIRS, QUICK, BenchmarkSkipped, Ratio, Size, measure
 from rich.console import Console
+from rich.markup import escape
 from rich.table import Table
 
-RATIOS = (
-    *bench_embedded.RATIOS,
-    *bench_durable.RATIOS,
-    *bench_selector.RATIOS,
-    *bench_trigger.RATIOS,
-    *bench_waiting.RATIOS,
-    *bench_compact.RATIOS,
-    *bench_backlog.RATIOS,
-    *bench_testing.RATIOS,
-    *bench_workers.RATIOS,
-    *bench_sql.RATIOS,
-    *bench_outbox.RATIOS,
-    *bench_frameworks.RATIOS,
-    *bench_console.RATIOS,
-    *bench_amqp.RATIOS,
-    *bench_artemis.RATIOS,
-    *bench_aio.RATIOS,
-    *bench_artemis_untargeted.RATIOS,
-    *bench_jvm.RATIOS,
+MODULES = (
+    bench_embedded,
+    bench_durable,
+    bench_selector,
+    bench_trigger,
+    bench_waiting,
+    bench_compact,
+    bench_backlog,
+    bench_testing,
+    bench_workers,
+    bench_sql,
+    bench_outbox,
+    bench_frameworks,
+    bench_console,
+    bench_amqp,
+    bench_artemis,
+    bench_aio,
+    bench_artemis_untargeted,
+    bench_jvm,
 )
 
 
@@ -75,10 +78,43 @@ def table(lines: list[dict[str, Any]]) -> Table:
     return result_table
 
 
-def select_ratios(only: list[str], without: list[str]) -> list[Ratio]:
-    """Return the ratios whose name contains a string from `only` and none from `without`. An empty `only` matches all names."""
-    wanted = [ratio for ratio in RATIOS if not only or any(word in ratio.name for word in only)]
-    return [ratio for ratio in wanted if not any(word in ratio.name for word in without)]
+def comparison_table(lines: list[dict[str, Any]], commit: str) -> Table:
+    """Format the results of `--against` as a table."""
+    result_table = Table(title=f"this tree to {escape(commit)}, medians of interleaved pairs")
+    result_table.add_column("our side of the ratio", min_width=44)
+    for heading in ("unit", "median", "low", "high", "better"):
+        result_table.add_column(heading, justify="right")
+    for line in lines:
+        figures = (f"{line[key]:.2f}" for key in ("ratio", "low", "high"))
+        result_table.add_row(line["name"], line["unit"], *figures, line["better"])
+    return result_table
+
+
+def select_ratios(only: list[str], without: list[str]) -> list[tuple[str, Ratio]]:
+    """Return the ratios whose name contains a string from `only` and none from `without`, each with the name of its module.
+
+    An empty `only` matches all names.
+    """
+    return [
+        (module.__name__, ratio)
+        for module in MODULES
+        for ratio in module.RATIOS
+        if (not only or any(word in ratio.name for word in only)) and not any(word in ratio.name for word in without)
+    ]
+
+
+def measure_all(ratios: list[Ratio], size: Size, pairs: int, output: Path) -> list[dict[str, Any]]:
+    """Measure the ratios and return their lines. `output` is rewritten after each, so an interrupted run keeps its results."""
+    progress = Console(stderr=True, width=120, markup=False)
+    lines = []
+    for ratio in ratios:
+        progress.print(ratio.name, style="dim")
+        try:
+            lines.append(measure(ratio, size, pairs))
+        except BenchmarkSkipped as reason:
+            progress.print(f"left out: {ratio.name}: {reason}")
+        output.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
+    return lines
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -88,24 +124,27 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--pairs", type=int, default=PAIRS, help="interleaved pairs a ratio; slow ratios take fewer")
     parser.add_argument("--messages", type=int, help="messages a measurement")
     parser.add_argument("--quick", action="store_true", help="one small pair each, to see that it runs")
+    parser.add_argument("--against", metavar="COMMIT", help="compare this tree with a commit instead of with the baselines")
     parser.add_argument("--output", type=Path, default=Path("bench.jsonl"))
     options = parser.parse_args(arguments)
-    ratios = select_ratios(options.only, options.without)
-    if not ratios:
+    selected = select_ratios(options.only, options.without)
+    if options.pairs < 1:
+        parser.error("--pairs must be at least 1")
+    if not selected:
         parser.error(f"no ratio has {' or '.join(options.only)} in its name")
     size = QUICK if options.quick else Size() if options.messages is None else Size(messages=options.messages)
     # Closing a consumer would log the ids of thousands of discarded messages.
     logging.getLogger("jmsclient").setLevel(logging.ERROR)
-    progress = Console(stderr=True, width=120)
-    lines = []
-    for ratio in ratios:
-        progress.print(ratio.name, style="dim")
+    run = partial(measure_all, size=size, pairs=1 if options.quick else options.pairs, output=options.output)
+    if options.against is None:
+        results = table(run([ratio for _, ratio in selected]))
+    else:
         try:
-            lines.append(measure(ratio, size, 1 if options.quick else options.pairs))
-        except BenchmarkSkipped as reason:
-            progress.print(f"left out: {ratio.name}: {reason}")
-        options.output.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
-    Console(width=120).print(table(lines))
+            with against(options.against) as compare:
+                results = comparison_table(run([compare(module, ratio) for module, ratio in selected]), options.against)
+        except CommitError as error:
+            parser.error(f"--against: {error}")
+    Console(width=120).print(results)
     return 0
 
 

@@ -6,6 +6,7 @@ An absolute rate depends mostly on the machine. The ratio of two rates that are 
 from __future__ import annotations
 
 import gc
+import math
 import statistics
 import threading
 import time
@@ -84,7 +85,7 @@ def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
             results.append((ratio.ours(size), second))
         else:
             results.append((ratio.ours(size), theirs(size)))
-    ratios = [ours / other for ours, other in results]
+    ratios = [quotient(ours, other) for ours, other in results]
     median = statistics.median(ratios)
     return {
         "name": ratio.name,
@@ -99,6 +100,11 @@ def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
         "messages": size.messages,
         **ratio.about,
     }
+
+
+def quotient(ours: float, theirs: float) -> float:
+    """Divide two measurements. A count can be zero on either side."""
+    return ours / theirs if theirs else math.inf if ours else 1.0
 
 
 def between_threads(produce: Callable[[], None], consume: Callable[[], None], timer: Timer = time.perf_counter) -> float:

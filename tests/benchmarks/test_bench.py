@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -58,3 +59,36 @@ def test_bench_skips_java_ratios_without_java(tmp_path: Path, monkeypatch: pytes
         output.split()
     )
     assert lines == []
+
+
+@pytest.fixture
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a copy of the library, which git takes for this tree's repository."""
+    for folder in ("jmsclient", "backends"):
+        shutil.copytree(BENCH.parents[2] / folder, tmp_path / "work" / folder, ignore=shutil.ignore_patterns("__pycache__"))
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / "git"))
+    monkeypatch.setenv("GIT_WORK_TREE", str(tmp_path / "work"))
+    subprocess.run(["git", "init", "--quiet"], check=True)
+    return tmp_path / "work"
+
+
+def test_against_measures_the_commit_and_reports_lines_that_it_cannot_run(repository: Path) -> None:
+    with (repository / "jmsclient/selector/__init__.py").open("a", encoding="utf-8") as module:
+        module.write("\ndef compile_selector(text):\n    return lambda content, count: sum(range(100_000))\n")
+    (repository / "jmsclient/testing/__init__.py").write_text("", encoding="utf-8")
+    subprocess.run(["git", "add", "."], cwd=repository, check=True)
+    author = ["-c", "user.name=test", "-c", "user.email=test@example.invalid", "-c", "commit.gpgsign=false"]
+    subprocess.run(["git", *author, "commit", "--quiet", "--no-verify", "--message=Break the library"], cwd=repository, check=True)
+
+    output, (line,) = run(repository, "--against", "HEAD", "--only", "to a lambda", "--only", "crash_everywhere")
+
+    assert (line["name"].split(":")[0], line["against"]) == ("selector", "HEAD")
+    assert line["high"] < 0.1  # the commit takes about a thousand times the CPU time
+    assert "thousand crashes: HEAD cannot run it: ImportError: cannot import name 'Jms'" in " ".join(output.split())
+
+
+def test_against_refuses_unknown_commit(tmp_path: Path) -> None:
+    command = [sys.executable, str(BENCH), "--against", "no-such-commit"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 2
+    assert "--against: git finds no commit 'no-such-commit'" in result.stderr
