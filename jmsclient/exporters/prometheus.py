@@ -15,6 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from jmsclient.events import Event, subscribe
+from jmsclient.exporters.depths import DepthQuery, Depths
 from jmsclient.exporters.gauges import GAUGES, gauges
 from jmsclient.exporters.totals import (
     BUFFER_COUNTERS,
@@ -33,6 +34,7 @@ from jmsclient.prefetch.buffer import GAUGE_NAMES
 
 DECISIONS = ("new", "duplicate", "in_doubt", "in_progress")
 OUTCOMES = ("completed", "acknowledged", "given_back", "parked", "retrying")
+DEPTHS = {"current": "that are available for delivery", "pending": "that are in flight"}
 
 
 class PrometheusExporter:
@@ -40,7 +42,7 @@ class PrometheusExporter:
 
     Args:
         registry: Where to register the metrics.
-        worker: A worker whose trigger counters to include.
+        worker: A worker whose metrics to include. They are the same as those of `jmsclient run --http`.
     """
 
     def __init__(self, registry: CollectorRegistry = REGISTRY, *, worker: HasTriggers | None = None) -> None:
@@ -65,9 +67,9 @@ class PrometheusExporter:
         self._suspended = Gauge("jmsclient_suspended", "1 while the trigger is suspended", ["trigger"], registry=registry)
         self._metrics = [self._decisions, self._outcomes, self._warnings, self._seconds, self._suspended]
         if self._worker is not None:
-            counters = TriggerCounters(self._worker)
-            registry.register(counters)
-            self._metrics.append(counters)
+            collector = WorkerCollector(self._worker)
+            registry.register(collector)
+            self._metrics.append(collector)
         self._unsubscribe = subscribe(self)
 
     def stop(self) -> None:
@@ -94,6 +96,40 @@ class PrometheusExporter:
                 self._seconds.labels(trigger).observe(event.fields["seconds"])
         elif event.name in ("suspended", "resumed"):
             self._suspended.labels(trigger).set(event.name == "suspended")
+
+
+class WorkerCollector(Collector):
+    """Collects all metrics of a worker, for `PrometheusExporter` and for `/metrics` (OP-3).
+
+    `connected` and `depths` replace the values that the worker and its broker would report.
+    """
+
+    def __init__(self, worker: HasTriggers, *, connected: bool | None = None, depths: Depths | None = None) -> None:
+        self._worker = worker
+        self._connected = connected
+        self._depths: Callable[[], Depths] = DepthQuery(worker) if depths is None else lambda: depths
+        self._counters = TriggerCounters(worker)
+
+    def describe(self) -> Iterable[Metric]:
+        return [_connected_family(), _running_family(), *map(_depth_family, DEPTHS), *self._counters.describe()]
+
+    def collect(self) -> Iterable[Metric]:
+        family = _connected_family()
+        if (connected := getattr(self._worker, "connected", None) if self._connected is None else self._connected) is not None:
+            family.add_metric([], connected)
+        yield family
+        family = _running_family()
+        for name, trigger in list(self._worker.triggers.items()):
+            family.add_metric([name], trigger.running)
+        yield family
+        depths = self._depths()
+        for state in DEPTHS:
+            family = _depth_family(state)
+            for destination, statistics in depths.items():
+                if (number := getattr(statistics, f"messages_{state}")) is not None:
+                    family.add_metric([destination], number)
+            yield family
+        yield from self._counters.collect()
 
 
 class TriggerCounters(Collector):
@@ -141,6 +177,19 @@ class TriggerCounters(Collector):
                 for trigger, values in outbox_values.items():
                     gauge.add_metric([trigger], values[name])
                 yield gauge
+
+
+def _connected_family() -> GaugeMetricFamily:
+    return GaugeMetricFamily("jmsclient_connected", "1 while the worker is connected to its broker")
+
+
+def _running_family() -> GaugeMetricFamily:
+    return GaugeMetricFamily("jmsclient_trigger_running", "1 while the trigger is receiving messages", labels=["trigger"])
+
+
+def _depth_family(state: str) -> GaugeMetricFamily:
+    description = f"Messages of a destination {DEPTHS[state]}"
+    return GaugeMetricFamily(f"jmsclient_destination_messages_{state}", description, labels=["destination"])
 
 
 def _gauge_family(name: str) -> GaugeMetricFamily:

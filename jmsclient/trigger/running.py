@@ -78,6 +78,8 @@ class RunningTrigger:
         self.declaration = declaration
         self.subscriptions: Mapping[Topic, str] = {}
         """The broker's name for the durable subscription of each topic."""
+        self.transport: Transport | None = None
+        """The worker's connection, on which the metrics query queue depths."""
         self._publisher = publisher
         self._open_lane = open_lane
         self._clock = clock
@@ -185,6 +187,7 @@ class RunningTrigger:
             on_recovered=on_recovered,
             state=state,
         )
+        running.transport = transport
         running.subscriptions = subscriptions_of(declaration, transport.capabilities)
         if declaration.order_key is not None:
             _log_order_scope(declaration.name, declaration.order_key)

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Protocol
 
 from jmsclient.concurrency.queries import CachedQuery, await_result, start_query
 from jmsclient.errors import JmsClientError
-from jmsclient.exporters.scraping import render_metrics
-from jmsclient.transport.administration import DestinationStatistics
+from jmsclient.exporters.prometheus import WorkerCollector
+from jmsclient.exporters.scraping import ScrapeCollector
 from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
 
 HISTORY_TIMEOUT = 0.7
 """Seconds to wait for a history during a readiness check. Health probes often time out after one second."""
-BROKER_TIMEOUT = 2.0
 SCRAPE_TIMEOUT = 8.0
-"""Seconds to wait for the application's metrics collectors. Prometheus times out after ten seconds."""
+"""Seconds to wait for the metrics collectors. Prometheus times out after ten seconds."""
 CACHE_TTL = 1.0
-"""Seconds to cache the result of a history or broker query."""
+"""Seconds to cache the result of a history query."""
 
 
 class HealthSource(Protocol):
@@ -44,7 +42,7 @@ class WorkerHealthSource:
         self._worker = worker
         self._health = Health(worker)
         self._histories = CachedQuery(self._health.probe_histories, max_age=CACHE_TTL)
-        self._depths = CachedQuery(partial(query_depths, self._health), max_age=CACHE_TTL)
+        self._metrics = ScrapeCollector(WorkerCollector(worker))
 
     async def liveness(self) -> str:
         return "stands" if self._health.stuck_triggers() else "alive"
@@ -66,32 +64,4 @@ class WorkerHealthSource:
         return f"unreceivable: {unreceivable[0]}" if unreceivable else "ready"
 
     async def metrics(self) -> str:
-        try:
-            depths = await self._depths.result(BROKER_TIMEOUT)
-        except (JmsClientError, TimeoutError):  # Omit the queue depths instead of reporting stale values.
-            depths = {}
-        connected = self._health.connected
-        text = await await_result(
-            start_query(partial(render_metrics, self._worker, connected=connected, depths=depths)), SCRAPE_TIMEOUT
-        )
-        return text.decode()
-
-
-def query_depths(health: Health) -> dict[str, DestinationStatistics]:
-    """Return the broker's statistics for the destinations of the worker's triggers.
-
-    A destination whose query fails is omitted. Raises JmsClientError if the broker's administration is unavailable.
-    """
-    transport = health.transport
-    if transport is None or not transport.capabilities.administration:
-        return {}
-    administration = transport.administration()
-    statistics: dict[str, DestinationStatistics] = {}
-    for declaration in health.declarations:
-        for destination in (declaration.destination,) if declaration.join is None else declaration.join.destinations:
-            if str(destination) not in statistics:
-                try:
-                    statistics[str(destination)] = administration.statistics(destination)
-                except JmsClientError:  # for example, the user lacks permission to read this destination's statistics
-                    continue
-    return statistics
+        return (await await_result(start_query(self._metrics.render), SCRAPE_TIMEOUT)).decode()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -122,7 +123,11 @@ def test_prometheus_exports_all_trigger_counters_despite_reset() -> None:
             assert (value("jmsclient_trigger_store_seconds_total", {"trigger": "book"}) or 0) > 0
             assert value("jmsclient_trigger_resolver_seconds_total", {"trigger": "book"}) == 0
             text = generate_latest(registry).decode()
-            assert text.count("# TYPE jmsclient_trigger_") == len(COUNTERS) == len(worker.triggers["book"].totals)
+            assert (
+                len(re.findall(r"# TYPE jmsclient_trigger_\w+ counter", text))
+                == len(COUNTERS)
+                == len(worker.triggers["book"].totals)
+            )
             assert value("jmsclient_buffer_fetched_total", {"trigger": "book"}) == 4
             assert value("jmsclient_buffer_buffered", {"trigger": "book"}) == 0
             worker.triggers["book"].disable()
