@@ -17,6 +17,7 @@ from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.destination import display_name, with_display_names
+from jmsclient.history.contract import DocumentHistory
 from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
 from jmsclient.transport.redaction import HIDDEN, redact
 from jmsclient.worker import Worker
@@ -80,7 +81,26 @@ def _worker_rows(worker: Worker, tables: TriggerTables) -> list[dict[str, object
         if worker_config.settings(trigger).origin(name) != settings.origin(name)
         or worker_config.settings(trigger).overridden(name) != settings.overridden(name)
     ]
-    return [*(_row(settings, name) for name in SETTINGS), *trigger_rows, *table_rows(tables, worker)]
+    rows = {name: _row(settings, name) for name in SETTINGS}
+    name_row = rows["namespace"]
+    rows["namespace"] = _namespace_row(name_row, settings["history"])
+    for trigger in worker_config.definitions:
+        history = worker_config.settings(trigger)["history"]
+        if history is not None and (row := _namespace_row(name_row, history))["value"] != rows["namespace"]["value"]:
+            trigger_rows.append(row | {"trigger": trigger})
+    if (outbox := worker_config.outbox) is not None and outbox.namespace != rows["namespace"]["value"]:
+        rows["outbox"] = {"setting": "outbox.namespace", "trigger": None, "value": outbox.namespace, "from": "Outbox(…)"}
+    return [*rows.values(), *trigger_rows, *table_rows(tables, worker)]
+
+
+def _namespace_row(name_row: dict[str, Any], history: object) -> dict[str, Any]:
+    """Return the row of the namespace that a history uses: an object has its own, and a URL gets the worker's name."""
+    if not isinstance(history, DocumentHistory) or history.namespace == name_row["value"]:
+        return name_row
+    row = name_row | {"value": history.namespace, "from": f"{type(history).__name__}(…)"}
+    if name_row["from"] != "default":
+        row["overrides"] = [{"value": name_row["value"], "from": name_row["from"]}, *name_row.get("overrides", ())]
+    return row
 
 
 def _row(settings: LayeredSettings, name: str, trigger: str | None = None) -> dict[str, object]:

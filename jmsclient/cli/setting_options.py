@@ -37,7 +37,7 @@ namespace_option = click.option(
     cls=SettingOption,
     metavar="NAME",
     envvar="JMSCLIENT_NAMESPACE",
-    help="The worker's name, which is its namespace in the history.  [default: the setting namespace, else default]",
+    help="The history's namespace, which jmsclient config shows.  [default: the setting namespace, else default]",
 )
 
 _RUN_FLAGS = (

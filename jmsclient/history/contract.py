@@ -89,7 +89,7 @@ class DocumentHistory(ABC):
     namespace: str = "default"
     """The name that separates the entries of unrelated workers."""
     explicit_namespace: bool = False
-    """Whether the caller chose `namespace`. A worker checks a "default" that nobody chose against its own name."""
+    """Whether the caller passed `namespace`."""
     display_url: str | None = None
     """The URL without credentials or options, for log lines. None if it is not known."""
     sends_ahead: bool = False
@@ -109,6 +109,11 @@ class DocumentHistory(ABC):
         self.explicit_namespace = namespace is not None
         self.namespace = "default" if namespace is None else namespace
         return self.namespace
+
+    @property
+    def has_chosen_namespace(self) -> bool:
+        """Whether the application chose the namespace. Otherwise a worker checks it against its name (TR-33)."""
+        return self.explicit_namespace or self.namespace != "default"
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check
         """Warn about store settings that could lose entries. An unreachable store is not an error here.

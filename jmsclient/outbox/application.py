@@ -47,10 +47,11 @@ class Outbox:
         check_key_part("namespace", self.namespace)
         if namespace not in (None, self.namespace):
             raise ConfigurationError(f"namespace={namespace!r}: expected a non-empty name, and with a history, that history's")
-        if isinstance(database, str):
-            database = open_database(database, self.namespace)
-        elif database is not None and not self._is_history_borrowed:
-            database = SqlHistory(database, namespace=self.namespace)
+        self.explicit_namespace: bool = namespace is not None or (self._is_history_borrowed and database.has_chosen_namespace)
+        """Whether the caller chose `namespace` (not for applications)."""
+        if database is not None and not self._is_history_borrowed:
+            database = (open_database if isinstance(database, str) else SqlHistory)(database, namespace=self.namespace)
+            database.explicit_namespace = self.explicit_namespace
         self._history: DocumentHistory | None = database
         if database is not None and not isinstance(database.outbox, SqlOutbox):
             self.close()

@@ -55,7 +55,7 @@ class Worker:
 
     Args:
         url: The broker URL, as for `connect`.
-        name: The worker's namespace in the history.
+        name: The service's name, and its namespace in a history URL. Give a history object the same `namespace`.
         history: A history URL or object. None disables duplicate detection regardless of the settings.
         grace: Seconds that handlers get when the worker stops. Default: 30, but no limit for read ahead messages, which the
             broker cannot redeliver.
@@ -164,7 +164,7 @@ class Worker:
 
     @cached_property
     def name(self) -> str:
-        """The worker's namespace in the history: the argument `name`, else the setting `namespace` as it is at first use."""
+        """The service's name: the argument `name`, else the setting `namespace` as it is at first use."""
         name: str = self._config.name or self._config.settings()["namespace"]
         check_key_part("namespace", name)
         return name
