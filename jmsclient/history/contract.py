@@ -112,7 +112,7 @@ class DocumentHistory(ABC):
 
     @property
     def has_chosen_namespace(self) -> bool:
-        """Whether the application chose the namespace. Otherwise a worker checks it against its name (TR-33)."""
+        """Whether the application chose the namespace. Otherwise a worker checks it against its name."""
         return self.explicit_namespace or self.namespace != "default"
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check
