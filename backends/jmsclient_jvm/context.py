@@ -23,7 +23,7 @@ from jmsclient.errors import (
 )
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
-from jmsclient_jvm.errors import describe, find_secrets, standard_error
+from jmsclient_jvm.errors import describe, find_secrets, standard_error, without_secrets
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
@@ -215,8 +215,12 @@ class JvmContext:
             translated = default(f"{type(error).__name__}: {describe_error(error)}")
             translated.__cause__ = error
             return translated
-        text = describe(error, self._secrets)
-        return self.profile.error(error, text) or standard_error(error, text) or default(text)
+        details, summary = without_secrets(describe(error), self._secrets), self.profile.summary(error)
+        text = without_secrets(summary, self._secrets) if summary else details
+        translated = self.profile.error(error, text) or standard_error(error, text) or default(text)
+        if summary:
+            translated.add_note(details)
+        return translated
 
     def diagnose(self, error: Exception, default: type[JmsClientError] = JmsClientError) -> JmsClientError:
         """Translate the exception of a Java call, and end the connection if the connection no longer works."""

@@ -9,7 +9,12 @@ from typing import Any
 from jmsclient import errors
 from jmsclient.transport.redaction import HIDDEN
 
-_MAX_CAUSES = 6
+
+class MissingRequirementError(errors.ConfigurationError):
+    """The Java runtime, a jar or a Java class is missing."""
+
+
+_MAX_CAUSES = 10
 _SENSITIVE_NAME = r"pass|pwd|credential|secret|token|key$"
 _SECRET_IN_URL = re.compile(rf"(?i)://[^/@:]*:([^@]+)@|(?:{_SENSITIVE_NAME})\w*=([^&;]+)")
 _ADD_JAR = "add the jar with that class to the classpath"
@@ -21,9 +26,9 @@ _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
     "InvalidClientIDException": (errors.IllegalStateError, "give each connection its own client id"),
     "JMSSecurityException": (errors.ConfigurationError, _CHECK_USER),
     "NamingSecurityException": (errors.ConfigurationError, _CHECK_USER),
-    "NoInitialContextException": (errors.ConfigurationError, "check jndi.java.naming.factory.initial and the classpath"),
-    "NoClassDefFoundError": (errors.ConfigurationError, _ADD_JAR),
-    "ClassNotFoundException": (errors.ConfigurationError, _ADD_JAR),
+    "NoInitialContextException": (MissingRequirementError, "check jndi.java.naming.factory.initial and the classpath"),
+    "NoClassDefFoundError": (MissingRequirementError, _ADD_JAR),
+    "ClassNotFoundException": (MissingRequirementError, _ADD_JAR),
     "UnsupportedClassVersionError": (errors.ConfigurationError, "set JAVA_HOME to a newer Java"),
     "AbstractMethodError": (errors.UnsupportedFeatureError, "this needs a newer client"),
     "UnsupportedOperationException": (errors.UnsupportedFeatureError, "the provider does not offer this"),
@@ -43,16 +48,27 @@ def find_secrets(password: str | None, parameters: Mapping[str, str]) -> list[st
     return sorted(secrets - {""}, key=len, reverse=True)
 
 
-def describe(exception: Any, secrets: Iterable[str] = ()) -> str:
-    """Return the text of a Java exception and its causes, which often hold the vendor's reason code."""
-    text = ""
-    for _ in range(_MAX_CAUSES):
-        if (part := str(exception.toString())) not in text:
-            text += f", caused by {part}" if text else part
+def causes(exception: Any) -> list[Any]:
+    """Return a Java exception, followed by its linked exceptions and causes."""
+    chain: list[Any] = []
+    while exception is not None and len(chain) < _MAX_CAUSES:
+        chain.append(exception)
         linked = exception.getLinkedException() if hasattr(exception, "getLinkedException") else None
         exception = exception.getCause() if linked is None else linked
-        if exception is None:
-            break
+    return chain
+
+
+def describe(exception: Any) -> str:
+    """Return the text of a Java exception and its causes, which often hold the vendor's reason code."""
+    text = ""
+    for cause in causes(exception):
+        if (part := str(cause.toString())) not in text:
+            text += f", caused by {part}" if text else part
+    return text
+
+
+def without_secrets(text: str, secrets: Iterable[str]) -> str:
+    """Return a Java client's text as one printable line, with the secrets hidden."""
     for secret in secrets:
         text = text.replace(secret, HIDDEN)
     return errors.printable(" ".join(text.split()), errors.MAX_TEXT_LENGTH)

@@ -10,6 +10,7 @@ import jpype
 
 from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient_jvm.beans import set_property
+from jmsclient_jvm.errors import MissingRequirementError
 from jmsclient_jvm.profiles.base import Profile
 
 
@@ -36,7 +37,9 @@ def create_factory(name: str, naming: Any) -> Any:
     try:
         factory_class = jpype.JClass(name)
     except TypeError:
-        raise ConfigurationError(f"factory class {name} was not found; check its name, and add its jar to the classpath") from None
+        raise MissingRequirementError(
+            f"factory class {name} was not found; check its name, and add its jar to the classpath"
+        ) from None
     try:
         return factory_class()
     except TypeError:

@@ -6,7 +6,6 @@ import faulthandler
 import gc
 import os
 import shlex
-import shutil
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -18,9 +17,12 @@ import jpype.config
 from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient.system.exit_hooks import at_exit
 from jmsclient.system.fork import after_fork
+from jmsclient_jvm.errors import MissingRequirementError
+from jmsclient_jvm.requirements import find_jvm_library
 
 OPTIONS_VARIABLE = "JMSCLIENT_JVM_OPTIONS"
 READER_JAR = str(Path(__file__).with_name("java") / "reader.jar")
+_IBM_LOG_SETTINGS = ("com.ibm.msg.client.commonservices.log.", "com.ibm.msg.client.config.location")
 
 _lock = threading.Lock()
 _owner_pid: int | None = None  # the id of the process that started Java
@@ -42,6 +44,7 @@ def start_jvm(classpath: Sequence[str]) -> None:
                 _extend_classpath(classpath)
             else:
                 _launch(classpath)
+            _disable_ibm_log()
             _owner_pid, _classpath = os.getpid(), frozenset(classpath)
             after_fork(_remove_gc_hook)
     if missing := [path for path in classpath if path not in _classpath and not os.path.isdir(path)]:
@@ -67,8 +70,8 @@ def _extend_classpath(classpath: Sequence[str]) -> None:
 
 def _launch(classpath: Sequence[str]) -> None:
     if not classpath:
-        raise ConfigurationError("the URL has no classpath; add classpath= with the provider's client jars or their folder")
-    library = _find_library()
+        raise MissingRequirementError("the URL has no classpath; add classpath= with the provider's client jars or their folder")
+    library = find_jvm_library()
     jpype.config.destroy_jvm = False  # otherwise exit waits for the client's threads
     jpype.config.onexit = False  # JPype's exit hook would run before connections are closed
     # Disable faulthandler now. Disabling it later, as pytest does, would remove the SIGSEGV handler that Java depends on.
@@ -87,19 +90,11 @@ def _launch(classpath: Sequence[str]) -> None:
     system.setOut(system.err)  # a client's log must not mix with the output of a command
 
 
-def _find_library() -> str:
-    """Find the JVM's library under JAVA_HOME, or else through the `java` on the PATH, or else in JPype's default locations."""
-    java_home, java_executable = os.environ.get("JAVA_HOME"), shutil.which("java")
-    if home := java_home or (java_executable and Path(java_executable).resolve().parents[1]):
-        for name in ("lib/server/libjvm.so", "lib/server/libjvm.dylib", "bin/server/jvm.dll"):
-            if Path(home, name).exists():
-                return str(Path(home, name))
-    if java_home and not os.path.isdir(java_home):
-        raise ConfigurationError(f"JAVA_HOME is {java_home}, which does not exist; set it to the folder of Java 11 or later")
-    try:
-        return str(jpype.getDefaultJVMPath())
-    except Exception as error:
-        raise ConfigurationError("no Java runtime was found; install Java 11 or later, or set JAVA_HOME") from error
+def _disable_ibm_log() -> None:
+    """Keep IBM's client from writing `mqjms.log.0` into the working folder, unless the user has configured its log."""
+    properties = jpype.JClass("java.lang.System").getProperties()
+    if not any(str(name).startswith(_IBM_LOG_SETTINGS) for name in properties.stringPropertyNames()):
+        properties.setProperty("com.ibm.msg.client.commonservices.log.status", "OFF")
 
 
 def _stop_callbacks() -> None:

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.url_parameters import UrlParameters
+from jmsclient_jvm.errors import MissingRequirementError
 
-PARAMETERS = ("classpath", "factory", "transactions", "sessions", "poll_interval", "profile")
+PARAMETERS = ("classpath", "factory", "transactions", "sessions", "poll_interval", "timed_receive", "profile")
 _CLASSPATH_ENTRY = re.compile(r"\s*(?:[A-Za-z]:(?=[/\\]))?[^,;:]+")
 
 
@@ -27,6 +28,7 @@ class JvmSettings:
     transactions: bool
     sessions: int | None
     poll_interval: float | None
+    timed_receive: bool
     detects_profile: bool
 
 
@@ -45,9 +47,15 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
         transactions=url_parameters.boolean("transactions", default=True),
         sessions=url_parameters.integer("sessions", None, "a positive integer", lambda value: value > 0),
         poll_interval=url_parameters.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
+        timed_receive=url_parameters.boolean("timed_receive", default=True),
         detects_profile=url_parameters.choice("profile", default=True, choices={"auto": True, "none": False}),
-        classpath=expand_classpath(parameters.get("classpath") or os.environ.get("CLASSPATH", "")),
+        classpath=expand_classpath(classpath_text(parameters)),
     )
+
+
+def classpath_text(parameters: Mapping[str, str]) -> str:
+    """Return the classpath as the URL or the environment gives it."""
+    return parameters.get("classpath") or os.environ.get("CLASSPATH", "")
 
 
 def split_classpath(text: str) -> list[str]:
@@ -64,7 +72,9 @@ def expand_classpath(text: str) -> tuple[str, ...]:
         elif matches := glob.glob(entry):
             paths += sorted(matches)
         else:
-            raise ConfigurationError(f"classpath entry {entry} matches no file; give the provider's client jars or their folder")
+            raise MissingRequirementError(
+                f"classpath entry {entry} matches no file; give the provider's client jars or their folder"
+            )
     return tuple(dict.fromkeys(map(os.path.abspath, paths)))
 
 

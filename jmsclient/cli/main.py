@@ -28,6 +28,7 @@ COMMANDS = {
     "destinations": "jmsclient.cli.destinations:destinations",
     "subscriptions": "jmsclient.cli.subscriptions:subscriptions",
     "probe": "jmsclient.cli.probe:probe",
+    "jars": "jmsclient.cli.jars:jars",
     "triggers": "jmsclient.cli.triggers:triggers",
     "dead-letters": "jmsclient.cli.dead_letters:dead_letters",
     "in-doubt": "jmsclient.cli.in_doubt:in_doubt",

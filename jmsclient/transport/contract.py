@@ -18,7 +18,8 @@ This module exports the whole contract, including the parts that `endpoint`, `ou
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from jmsclient.clock import Clock
@@ -399,3 +400,19 @@ class Backend(ABC):
         raise UnsupportedFeatureError(
             f"the {endpoint.scheme}: backend has nothing to measure; its capabilities are fixed and documented"
         )
+
+    def download_client(self, name: str, folder: Path, *, repository: str | None, on_progress: Callable[[str], None]) -> None:
+        """Put the files of a vendor's client into a folder, for `jmsclient jars`.
+
+        Args:
+            name: The client's name.
+            folder: The folder, which is created if necessary.
+            repository: The URL to download from, or None for the user's package manager.
+            on_progress: Called with each line to show to the user.
+
+        Raises:
+            ConfigurationError: The client is unknown, or cannot be downloaded.
+            UnsupportedFeatureError: The backend loads no vendor's client.
+            JmsClientError: A download failed, or a file has the wrong checksum.
+        """
+        raise UnsupportedFeatureError("this backend needs no vendor's client")

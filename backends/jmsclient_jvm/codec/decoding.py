@@ -52,7 +52,10 @@ class MessageDecoder:
     def __init__(self, context: JvmContext, address: str) -> None:
         self._context = context
         self._address = address
-        self._reader = jpype.JClass("jmsclient.MessageReader")(context.api.Message.class_, context.profile.internal_properties)
+        profile, reader_class = context.profile, jpype.JClass("jmsclient.MessageReader")
+        self._reader = reader_class(context.api.Message.class_, profile.internal_properties, profile.short_waits_keep_order)
+        self._can_wait = profile.can_wait and context.settings.timed_receive
+        self._shortest_wait = 1 if profile.short_waits_keep_order else context.poll_milliseconds
         self.failure: Exception | None = None
         """The Java exception that ended the last batch early."""
         self.may_have_timed_out = False
@@ -91,7 +94,7 @@ class MessageDecoder:
         return [] if encoded is None else self._decode_all(encoded)
 
     def _poll(self, receive: Callable[..., Any], source: Any, milliseconds: int, *arguments: object) -> Any:
-        if self._context.profile.can_wait:
+        if self._can_wait and milliseconds >= self._shortest_wait:
             timeout_at = time.monotonic() + (milliseconds - 1) / 1000  # Java counts whole milliseconds
             encoded = receive(source, milliseconds, *arguments)
             self.may_have_timed_out |= encoded is None or time.monotonic() >= timeout_at

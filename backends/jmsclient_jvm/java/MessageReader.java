@@ -49,15 +49,20 @@ public final class MessageReader {
     private final Class<?> text, bytes, map, stream, object, endOfStream;
     private final Method receive, receiveNoWait;
     private final String[] hidden;
+    private final boolean mayWaitInBatch;
     private final Map<Class<?>, Method> acknowledgers = new HashMap<>();
     private StringBuilder json;
     private final List<byte[]> bodies = new ArrayList<>();
     private int bodyBytes;
     private byte[] raw;
 
-    /** Takes the provider's Message interface, and the prefixes of properties to leave out. */
-    public MessageReader(Class<?> api, String[] hidden) throws ReflectiveOperationException {
+    /**
+     * Takes the provider's Message interface, the prefixes of properties to leave out, and whether a batch may wait a millisecond
+     * for its next message. With some clients, the next call overtakes a message that was on its way when that wait ended.
+     */
+    public MessageReader(Class<?> api, String[] hidden, boolean mayWaitInBatch) throws ReflectiveOperationException {
         this.hidden = hidden;
+        this.mayWaitInBatch = mayWaitInBatch;
         text = sibling(api, "TextMessage");
         bytes = sibling(api, "BytesMessage");
         map = sibling(api, "MapMessage");
@@ -92,6 +97,7 @@ public final class MessageReader {
         begin();
         String[] chain = acknowledge == null ? new String[0] : acknowledge.split("\\.");
         long end = System.nanoTime() + MAX_BATCH_NANOSECONDS;
+        long gap = mayWaitInBatch || source instanceof Inbox ? Math.min(milliseconds, 1) : 0;
         while (received != null) {
             append(received);
             if (endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"))) break;
@@ -99,7 +105,7 @@ public final class MessageReader {
             int left = limit - messages.size();
             if (left == 0 || json.length() + bodyBytes > MAX_BATCH_BYTES || System.nanoTime() - end > 0) break;
             try {
-                received = next(source, Math.min(milliseconds, 1), left);
+                received = next(source, gap, left);
             } catch (Exception thrown) {
                 failure = thrown;  // the earlier messages may be acknowledged, so they must be returned
                 break;

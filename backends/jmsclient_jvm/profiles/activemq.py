@@ -22,6 +22,7 @@ class ArtemisProfile(Profile):
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
     overfetches_after_timeout = True
+    short_waits_keep_order = True
     individual_acknowledge = (101, "getCoreMessage.acknowledge")  # The core client buffers these acknowledgements until the commit.
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
@@ -60,6 +61,7 @@ class OpenWireProfile(Profile):
     packages = ("org.apache.activemq.ActiveMQ",)
     internal_properties = ("AMQ_SCHEDULED_", "scheduledJobId")
     error_destination = Queue("ActiveMQ.DLQ")
+    short_waits_keep_order = True
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         return _parameters(endpoint, "org.apache.activemq.ActiveMQConnectionFactory")

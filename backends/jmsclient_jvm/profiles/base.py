@@ -33,6 +33,11 @@ class Profile:
     """The default duration of one `receive` call in seconds. Closing a consumer may take this long."""
     can_wait: ClassVar[bool] = True
     """Whether `receive` may be called with a timeout. If not, a poll calls `receiveNoWait` and then sleeps."""
+    short_waits_keep_order: ClassVar[bool] = False
+    """Whether `receive` may be called with a timeout below the poll interval. If not, `receiveNoWait` replaces such calls.
+
+    With some clients, a message that is on its way when the timeout ends is overtaken by the next call's message.
+    """
     max_properties: ClassVar[int | None] = None
     """The maximum number of properties per message. Any excess is packed into one JSON property."""
     null_text: ClassVar[str | None] = None
@@ -141,6 +146,10 @@ class Profile:
         If the previous message was delayed and the next is not, `milliseconds` is 0.
         """
         producer.setDeliveryDelay(milliseconds)
+
+    def summary(self, exception: Any) -> str | None:
+        """Return a short text for a Java exception, or None to show the exception with all its causes."""
+        return None
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         """Translate a Java exception that `text` describes, or return None to use the standard translation for its JMS class.

@@ -17,9 +17,10 @@ from jmsclient.message.conversion import Byte, Int
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient.url_parameters import UrlParameters
+from jmsclient_jvm.errors import MissingRequirementError, describe
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
-from jmsclient_jvm.profiles.ibm_mq_reasons import reason_error
+from jmsclient_jvm.profiles.ibm_mq_reasons import character_set_summary, reason_error, reason_summary
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
 
 _CLIENT_TRANSPORT = "1"  # Selects the client transport (TCP), because the default transport needs IBM's native library.
@@ -153,6 +154,9 @@ class IbmMqProfile(Profile):
             return Byte(value) if name == "JMS_IBM_Unmappable_Replacement" else Int(value)
         return value
 
+    def summary(self, exception: Any) -> str | None:
+        return character_set_summary(describe(exception)) or reason_summary(exception)
+
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return reason_error(exception, text)
 
@@ -171,7 +175,7 @@ def connection_factory() -> Any:
     for package in ("com.ibm.mq.jakarta.jms", "com.ibm.mq.jms"):
         with suppress(TypeError):  # JPype raises TypeError for an unknown class
             return jpype.JClass(f"{package}.MQConnectionFactory")()
-    raise ConfigurationError(
+    raise MissingRequirementError(
         "IBM's client is not on the classpath; add com.ibm.mq.jakarta.client or com.ibm.mq.allclient and its dependencies"
     )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import jpype
@@ -18,9 +19,11 @@ from jmsclient.errors import (
     ResourceAllocationError,
     TransactionRolledBackError,
 )
+from jmsclient_jvm.errors import causes
 
-_MAX_CAUSES = 10
 _TLS_FAILED = 2397
+_CONNECTING = re.compile(r"'([^']*)' with connection mode '[^']*' and host name '([^']*)'")
+_UNKNOWN_CHARACTER_SET = re.compile(r"(?:JMSCMQ1046: [^']*'|Unsupported(?:Encoding|Charset)Exception: )(?:ccsid:)?([\w-]+)")
 _QUEUE_MANAGER_STOPPING = (ConnectionLostError, "retry after the queue manager has restarted")
 REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2003: (TransactionRolledBackError, "retry; if it recurs, check the queue manager's log space"),
@@ -62,17 +65,49 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
 
 def reason_error(exception: Any, text: str) -> JmsClientError | None:
     """Return the error for a Java exception with a reason code in `REASONS`, or None. IBM's own text explains other codes."""
-    causes: list[Any] = []
-    while exception is not None and len(causes) < _MAX_CAUSES:
-        causes.append(exception)
-        linked = exception.getLinkedException() if hasattr(exception, "getLinkedException") else None
-        exception = exception.getCause() if linked is None else linked
-    reason = next((int(cause.getReason()) for cause in causes if hasattr(cause, "getCompCode")), 0)
+    reason = _reason(exception)
     if reason not in REASONS:
         return None
     kind, advice = REASONS[reason]
     certificate_error = jpype.JClass("java.security.cert.CertificateException")
-    if reason == _TLS_FAILED and any(isinstance(cause, certificate_error) for cause in causes):
+    if reason == _TLS_FAILED and any(isinstance(cause, certificate_error) for cause in causes(exception)):
         kind, advice = ConfigurationError, "add the issuer of the queue manager's certificate to javax.net.ssl.trustStore"
-    name = jpype.JClass("com.ibm.mq.constants.MQConstants").lookupReasonCode(reason)
-    return kind(f"IBM MQ reason {reason} ({name}): {advice}. {text}")
+    return kind(f"{_title(reason)}: {advice}. {text}")
+
+
+def reason_summary(exception: Any) -> str | None:
+    """Return the object that failed and the root cause of a Java exception, or None if it has no reason code.
+
+    IBM's full text repeats the reason in each of up to five nested exceptions.
+    """
+    if not (reason := _reason(exception)):
+        return None
+    text = _first_line(exception)
+    if match := _CONNECTING.search(text):
+        text = f"{match[1] or 'Queue manager'} at {match[2]}"
+    root = causes(exception)[-1]
+    if root is not exception and type(root).__name__ != "com.ibm.mq.MQException":
+        text = f"{text.rstrip('.')}: {_first_line(root)}"
+    return text if reason in REASONS else f"{_title(reason)}: {text}"
+
+
+def character_set_summary(text: str) -> str | None:
+    """Return the problem and its remedy if IBM's error `text` is about a character set that Java lacks, or else None."""
+    if not (match := _UNKNOWN_CHARACTER_SET.search(text)):
+        return None
+    problem = f"Java lacks the character set {match[1]}"
+    if jpype.JClass("java.lang.ModuleLayer").boot().findModule("jdk.charsets").isPresent():
+        return f"{problem}; check that CCSID, or have the queue manager convert messages with receiveConversion=2"
+    return f"{problem}, as this reduced runtime has no module jdk.charsets; set JAVA_HOME to a full runtime, such as OpenJDK"
+
+
+def _reason(exception: Any) -> int:
+    return next((int(cause.getReason()) for cause in causes(exception) if hasattr(cause, "getCompCode")), 0)
+
+
+def _title(reason: int) -> str:
+    return f"IBM MQ reason {reason} ({jpype.JClass('com.ibm.mq.constants.MQConstants').lookupReasonCode(reason)})"
+
+
+def _first_line(exception: Any) -> str:
+    return str(exception.getMessage() or exception.toString()).strip().partition("\n")[0]

@@ -14,6 +14,7 @@ class OpenMqProfile(Profile):
 
     packages = ("com.sun.messaging.",)
     null_text = ""  # OpenMQ delivers an empty text as null
+    short_waits_keep_order = True
 
     def configure(self, factory: Any) -> None:
         if not factory.isReadOnly():

@@ -19,6 +19,7 @@ class TibcoEmsProfile(Profile):
 
     schemes = tuple(_TRANSPORTS)
     packages = ("com.tibco.tibjms.",)
+    short_waits_keep_order = True  # TIBCO documents this, and that `receiveNoWait` does not work with prefetch=none
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         protocol, default_port = _TRANSPORTS[endpoint.scheme]

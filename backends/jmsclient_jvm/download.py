@@ -1,0 +1,113 @@
+"""Downloads a client's jars for `jmsclient jars`. A file enters the folder only after its SHA-256 sum has been verified."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import subprocess
+from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
+from http.client import HTTPException
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from urllib.error import HTTPError
+from urllib.parse import unquote, urlsplit
+from urllib.request import Request, urlopen
+
+from jmsclient.errors import ConfigurationError, JmsClientError, describe_error, printable
+from jmsclient_jvm.clients import CLIENTS, Jar, find_client
+from jmsclient_jvm.requirements import INSTALL_JAVA, has_class
+
+_COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
+_SOCKET_TIMEOUT = 60.0
+
+Download = Callable[[Jar, Path], None]
+"""A function that writes a jar to a path. The path's folder is empty."""
+
+
+def download_client(name: str, folder: Path, repository: str | None, report: Callable[[str], None]) -> None:
+    """Put the jars of a client into `folder`. See `Backend.download_client`."""
+    client = find_client(name)
+    if client is None:
+        raise ConfigurationError(f"unknown client {name!r}; use one of {', '.join(known.names[0] for known in CLIENTS)}")
+    if client.installation:
+        raise ConfigurationError(f"this client cannot be downloaded; copy {client.installation} to {folder}")
+    report(f"{client.jars[0].file_name} is under {client.licence}; its dependencies have their own licences")
+    try:
+        missing = [jar for jar in client.jars if not _is_present(jar, folder)]
+        if missing:
+            download = _maven() if repository is None else _repository(repository)
+            folder.mkdir(parents=True, exist_ok=True)
+            for number, jar in enumerate(missing, 1):
+                report(f"downloading {jar.file_name} ({number} of {len(missing)})")
+                _add(jar, folder, download)
+    except OSError as error:
+        raise JmsClientError(f"cannot put jars into {folder}: {describe_error(error)}") from error
+    for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in client.jars}):
+        if rival := next((jar for jar in client.jars if jar.classes and has_class([other], jar.classes[0])), None):
+            report(f"warning: {other} has classes of {rival.file_name}, and Java may mix them; keep only one of the two")
+
+
+def _is_present(jar: Jar, folder: Path) -> bool:
+    file = folder / jar.file_name
+    if exists := file.exists():
+        _verify(jar, file, str(file), "delete it and run this command again")
+    return exists
+
+
+def _add(jar: Jar, folder: Path, download: Download) -> None:
+    with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
+        file = Path(staging, jar.file_name)
+        download(jar, file)
+        _verify(jar, file, f"the downloaded {jar.file_name}", "it was discarded. Check the repository, and Maven's local copy")
+        file.replace(folder / jar.file_name)
+
+
+def _verify(jar: Jar, file: Path, subject: str, advice: str) -> None:
+    if (actual := hashlib.sha256(file.read_bytes()).hexdigest()) != jar.sha256:
+        raise JmsClientError(f"{subject} has the SHA-256 sum {actual} instead of {jar.sha256}; {advice}")
+
+
+def _maven() -> Download:
+    if (program := shutil.which("mvn")) is None:
+        raise ConfigurationError(f"mvn is not on the PATH; run {INSTALL_JAVA}, or give --repository URL")
+    return partial(_download_with_maven, program)
+
+
+def _download_with_maven(program: str, jar: Jar, file: Path) -> None:
+    artifact = f"-Dartifact={jar.group}:{jar.artifact}:{jar.version}"
+    command = [program, "--batch-mode", "--quiet", _COPY_GOAL, artifact, f"-DoutputDirectory={file.parent}"]
+    # Run in the empty folder, so that Maven does not load a pom.xml of the user's.
+    result = subprocess.run(command, cwd=file.parent, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+    if result.returncode or not file.exists():
+        lines = (result.stdout + result.stderr).strip().splitlines() or [f"exit code {result.returncode}"]
+        reason = printable(next((line for line in lines if "[ERROR]" in line), lines[0]), 600)
+        raise JmsClientError(f"mvn did not download {jar.file_name}: {reason}; check Maven's settings.xml, or give --repository")
+
+
+def _repository(url: str) -> Download:
+    try:
+        parts = urlsplit(url)
+        credentials, _, server = parts.netloc.rpartition("@")
+        # An `@` after the host means that the password has an unescaped character, and errors would show a part of it.
+        is_valid = parts.scheme in ("http", "https", "file") and not (parts.query or parts.fragment or "@" in parts.path)
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise ConfigurationError("--repository: expected https://[USER:PASSWORD@]HOST/PATH, percent-encoded, or a file: URL")
+    return partial(_download_from, f"{parts.scheme}://{server}{parts.path.rstrip('/')}", unquote(credentials))
+
+
+def _download_from(repository: str, credentials: str, jar: Jar, file: Path) -> None:
+    url = "/".join((repository, *jar.group.split("."), jar.artifact, jar.version, jar.file_name))
+    request = Request(url)  # noqa: S310  # `_repository` has checked the scheme
+    if credentials:  # a redirect may lead to another host, which must not get the password
+        request.add_unredirected_header("Authorization", f"Basic {b64encode(credentials.encode()).decode()}")
+    try:
+        with urlopen(request, timeout=_SOCKET_TIMEOUT) as response, file.open("wb") as output:  # noqa: S310
+            shutil.copyfileobj(response, output)
+    except (OSError, HTTPException, ValueError) as error:
+        if isinstance(error, HTTPError):
+            error.close()
+        raise JmsClientError(f"cannot download {url}: {describe_error(error)}; check --repository") from error

@@ -1,0 +1,117 @@
+"""Finds out what a Java client lacks: the extra, the runtime and jars. It works without JPype and starts no Java."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import zipfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from importlib.util import find_spec
+from pathlib import Path
+
+from jmsclient.errors import ConfigurationError
+from jmsclient.system.shell import command_line, quote_argument
+from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.clients import JavaClient, find_client
+from jmsclient_jvm.errors import MissingRequirementError
+from jmsclient_jvm.settings import classpath_text, expand_classpath, split_classpath
+
+INSTALL_JAVA = "`apt install default-jre-headless maven` or `conda install -c conda-forge openjdk=21 maven`"
+
+
+@contextmanager
+def listing_missing_requirements(endpoint: Endpoint) -> Iterator[None]:
+    """Replace the block's error about one missing requirement with an error that lists all of them.
+
+    Nothing is checked in advance, because Java also finds classes in places that the URL does not name.
+    """
+    try:
+        yield
+    except (ModuleNotFoundError, MissingRequirementError) as error:
+        problems = [*_extra_problems(), *_runtime_problems(), *_classpath_problems(endpoint)]
+        if problems:
+            numbered = (f"({number}) {problem}." for number, problem in enumerate(problems, 1))
+            raise ConfigurationError(f"the Java client cannot start. {' '.join(numbered)}") from error
+        if client := find_client(endpoint.scheme):
+            raise ConfigurationError(f"{error}. For a complete set of jars, {_remedy(client, 'NEW_FOLDER')}") from error
+        raise
+
+
+def find_jvm_library() -> str:
+    """Find the JVM's library under JAVA_HOME, or else through the `java` on the PATH, or else in JPype's default locations."""
+    java_home, java_executable = os.environ.get("JAVA_HOME"), shutil.which("java")
+    if home := java_home or (java_executable and Path(java_executable).resolve().parents[1]):
+        for name in ("lib/server/libjvm.so", "lib/server/libjvm.dylib", "bin/server/jvm.dll"):
+            if Path(home, name).exists():
+                return str(Path(home, name))
+    if java_home and not os.path.isdir(java_home):
+        raise MissingRequirementError(f"JAVA_HOME is {java_home}, which does not exist; set it to the folder of Java 11 or later")
+    try:
+        import jpype
+
+        return str(jpype.getDefaultJVMPath())
+    except Exception as error:
+        raise MissingRequirementError(f"no Java runtime was found; set JAVA_HOME, or run {INSTALL_JAVA}") from error
+
+
+def has_class(paths: Iterable[str | Path], name: str) -> bool:
+    """Return whether one of these jars or folders has the Java class `name`. A damaged jar has none."""
+    member = f"{name.replace('.', '/')}.class"
+    for path in paths:
+        if Path(path, member).is_file():
+            return True
+        with suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(path) as jar:
+            if member in jar.namelist():
+                return True
+    return False
+
+
+def _extra_problems() -> Iterator[str]:
+    if find_spec("jpype") is None:
+        yield "the package jpype is not installed; run `pip install 'jmsclient[jvm]'`"
+
+
+def _runtime_problems() -> Iterator[str]:
+    try:
+        find_jvm_library()
+    except MissingRequirementError as error:
+        yield str(error)
+
+
+def _classpath_problems(endpoint: Endpoint) -> Iterator[str]:
+    entries, client = split_classpath(classpath_text(endpoint.parameters)), find_client(endpoint.scheme)
+    paths: list[str] = []
+    unmatched = []
+    for entry in entries:
+        try:
+            paths += expand_classpath(entry)
+        except MissingRequirementError:
+            unmatched.append(entry)
+    folder = _jar_folder(entries[0]) if entries else "lib"
+    if client and (missing := _missing_jars(client, paths)):
+        problem = f"the classpath lacks {', '.join(missing)}; {_remedy(client, folder)}"
+        yield problem if entries and not entries[0].endswith(".jar") else f"{problem}, and put classpath={folder} in the URL"
+        unmatched = [entry for entry in unmatched if entry != entries[0]]
+    elif not entries:
+        yield "the URL has no classpath; add classpath= with the provider's client jars or their folder"
+    for entry in unmatched:
+        yield f"classpath entry {entry} matches no file; give the provider's client jars or their folder"
+
+
+def _missing_jars(client: JavaClient, paths: list[str]) -> list[str]:
+    missing = [jar for jar in client.jars if jar.classes and not any(has_class(paths, name) for name in jar.classes)]
+    if client.jars[0] in missing:  # without the client itself, its optional jars are needed too
+        missing += [jar for jar in client.jars if not jar.classes and jar.file_name not in map(os.path.basename, paths)]
+    return [jar.file_name for jar in missing]
+
+
+def _jar_folder(entry: str) -> str:
+    return (os.path.dirname(entry) or "lib") if entry.endswith((".jar", "*")) else entry
+
+
+def _remedy(client: JavaClient, folder: str) -> str:
+    if client.installation:
+        return f"copy {client.installation} to {folder}"
+    command = command_line(f"jars {client.names[0]} {quote_argument(os.path.expanduser(folder), 'FOLDER')}")
+    return f"run `{command}`"
