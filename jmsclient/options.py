@@ -212,6 +212,10 @@ class TriggerOptions:
     """
     max_outage: float = 3600.0
     """The longest expected broker outage in seconds. `history_ttl` must cover it."""
+    own_loop: bool = False
+    """Whether the trigger's async handler and resolver run on an event loop of their own, where a blocking call delays no other
+    trigger. They then cannot use objects that belong to the shared loop, such as the application's `AsyncEngine`.
+    """
 
     def __post_init__(self) -> None:
         check_choice("abandoned", self.abandoned, ("ask", "retry"))
@@ -226,8 +230,9 @@ class TriggerOptions:
         check_seconds("monitor_interval", self.monitor_interval, minimum=0.001)
         check_count("monitor_tries", self.monitor_tries, minimum=1, allow_none=True)
         check_seconds("max_outage", self.max_outage)
-        if not isinstance(self.strict, bool):
-            raise ConfigurationError(f"strict={self.strict!r}: expected True or False")
+        for name, value in (("strict", self.strict), ("own_loop", self.own_loop)):
+            if not isinstance(value, bool):
+                raise ConfigurationError(f"{name}={value!r}: expected True or False")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

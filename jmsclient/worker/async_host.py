@@ -8,6 +8,7 @@ Rules: TR-72.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
 import threading
 from collections.abc import Callable
@@ -34,7 +35,8 @@ class HostedRun:
         self._entered = False
         self._leaving = False
         self._error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, args=(run,), name=f"jmsclient-{name}-run", daemon=True)
+        in_context = contextvars.copy_context().run  # the run passes the application's variables on to the handlers
+        self._thread = threading.Thread(target=in_context, args=(self._run, run), name=f"jmsclient-{name}-run", daemon=True)
 
     async def enter(self) -> None:
         """Start the worker, and wait until it runs or is waiting for its broker. A failure leaves nothing open."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, suppress
 
+from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop
 from jmsclient.errors import CloseTimeout, IllegalStateError
 from jmsclient.worker.connector import StoppedEarly
@@ -19,8 +21,8 @@ POLL_INTERVAL = 0.05
 class AsyncLifespan:
     """Enters and exits an async context manager in one task, as task groups require.
 
-    The task runs on the application's loop `host`, or on a new loop. Entering returns that loop. Async handlers must run there too,
-    because connection pools are bound to the loop that created them.
+    The task runs on the application's loop `host`, or on a new loop. Entering returns that loop, and the context variables that the
+    lifespan has left. Async handlers must run there too, because connection pools are bound to the loop that created them.
     """
 
     def __init__(
@@ -31,7 +33,7 @@ class AsyncLifespan:
         self._host = host
         self._stopping = stopping
         self._task: asyncio.Task[None] | None = None
-        self._entered: Future[ApplicationLoop] = Future()
+        self._entered: Future[tuple[ApplicationLoop, ApplicationContext]] = Future()
         self._exit_requested = asyncio.Event()
         self._exiting = threading.Event()
         self.ended: Future[None] = Future()
@@ -40,9 +42,10 @@ class AsyncLifespan:
         That happens early if the lifespan fails while the worker runs, for example because a task in its task group raised.
         """
 
-    def __enter__(self) -> ApplicationLoop:
+    def __enter__(self) -> tuple[ApplicationLoop, ApplicationContext]:
         if self._host is None:
-            threading.Thread(target=asyncio.run, args=(self._run(),), name=self._name, daemon=True).start()
+            in_context = contextvars.copy_context().run
+            threading.Thread(target=in_context, args=(asyncio.run, self._run()), name=self._name, daemon=True).start()
         else:
             self._host.call_soon(lambda: asyncio.create_task(self._run(), name=self._name))
         try:
@@ -55,7 +58,7 @@ class AsyncLifespan:
         return self._entered.result()
 
     def __exit__(self, *_: object) -> None:
-        loop = self._entered.result()
+        loop, _context = self._entered.result()
         with suppress(IllegalStateError):  # a failed lifespan has closed its loop
             loop.call_soon(self._exit_requested.set)
         if not self._exiting.wait(BLOCKED_LOOP_TIMEOUT):
@@ -74,7 +77,7 @@ class AsyncLifespan:
         self._task = asyncio.current_task()
         try:
             async with self._context:
-                self._entered.set_result(ApplicationLoop())
+                self._entered.set_result((ApplicationLoop(), ApplicationContext()))
                 try:
                     await self._exit_requested.wait()
                 finally:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import ApplicationLoop
 from jmsclient.destination import display_name
 from jmsclient.errors import (
@@ -45,6 +46,7 @@ from jmsclient.worker.control import handle_request
 from jmsclient.worker.control_socket import ControlSocket
 from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
+from jmsclient.worker.loops import WorkerLoops
 from jmsclient.worker.relays import Relays
 from jmsclient.worker.stop_report import StopReport
 from jmsclient.worker.subscription_records import record_subscriptions
@@ -108,6 +110,7 @@ class WorkerRun:
         self._finished = self._clock.wakeup()
         self._report = StopReport(())
         self._watchdog = InlineWatchdog(name, self._clock)
+        self._loops = WorkerLoops(name, self.triggers)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
         self._urls: FailoverUrls | None = None
         self._connector: Connector | None = None
@@ -173,8 +176,8 @@ class WorkerRun:
         config = self._config
         declarations = self._declarations()
         self.transport = self._connect()
-        if (loop := self._enter_lifespan()) is not None:
-            declarations = [replace(declaration, loop=loop) for declaration in declarations]
+        loop, context = self._enter_lifespan()
+        declarations = self._loops.assign(declarations, loop, context)
         for history in {
             id(declared.history): declared.history for declared in declarations if declared.history is not None
         }.values():
@@ -228,7 +231,6 @@ class WorkerRun:
                 destinations.resolve(destination): destinations.options(destination)
                 for destination in self._config.definitions[name].destinations
             },
-            loop=None if self._hosted is None else self._hosted.loop,
         )
 
     def _open_history(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:
@@ -252,24 +254,25 @@ class WorkerRun:
             raise StoppedEarly
         return self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
 
-    def _enter_lifespan(self) -> ApplicationLoop | None:
-        """Enter the lifespan, and return its event loop if it is async."""
+    def _enter_lifespan(self) -> tuple[ApplicationLoop | None, ApplicationContext]:
+        """Enter the lifespan. Return the application's event loop, if there is one, and its context variables."""
+        host = None if self._hosted is None else self._hosted.loop
         if self._config.lifespan is None:
-            return None
+            return host, ApplicationContext()
         context = self._config.lifespan()
         if isinstance(context, AbstractContextManager):
             context.__enter__()
             self._lifespan = context
-            return None
+            return host, ApplicationContext()
         if not isinstance(context, AbstractAsyncContextManager):
             raise ConfigurationError(
                 f"lifespan returned {context!r}: expected a context manager; add @contextmanager or @asynccontextmanager to it"
             )
-        lifespan = AsyncLifespan(self._name, context, None if self._hosted is None else self._hosted.loop, self._start_cancelled)
-        loop = lifespan.__enter__()
+        lifespan = AsyncLifespan(self._name, context, host, self._start_cancelled)
+        entered = lifespan.__enter__()
         self._lifespan = lifespan
         lifespan.ended.add_done_callback(lambda _: self._wakeup.wake())
-        return loop
+        return entered
 
     def _check_history(self, history: DocumentHistory, *, strict: bool) -> None:
         """Detect problems such as a wrong password before the first message arrives.
@@ -385,6 +388,7 @@ class WorkerRun:
         # If this wait is interrupted, the next call of `_close` closes the remaining resources.
         reports = tuple(trigger.join() for trigger in triggers)
         self._watchdog.stop()
+        self._loops.stop()
         heartbeat, self._heartbeat = self._heartbeat, None
         if heartbeat is not None:
             heartbeat.stop()

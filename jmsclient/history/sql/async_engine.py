@@ -95,7 +95,7 @@ class AsyncEngineSource(SqlSource):
             idle_timeout = IDLE_TIMEOUT
             if loop is None:
                 if self._own_loop is None:
-                    self._own_loop = PrivateLoop("history", ())
+                    self._own_loop = PrivateLoop("history")
                     self._own_loop.thread.start()
                 # Keep these connections, so that waiting handlers cannot take their place on a server at its limit.
                 loop, idle_timeout = self._own_loop.loop, math.inf

@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsclient.concurrency.event_loops import ApplicationLoop
+from jmsclient.concurrency.contexts import ApplicationContext
+from jmsclient.concurrency.event_loops import HandlerEventLoop
 from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, InvalidSelectorError
 from jmsclient.history.contract import DocumentHistory
@@ -33,7 +34,7 @@ from jmsclient.options import (
 )
 from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
-from jmsclient.trigger.declaration.binding import STYLE_REQUIREMENTS, is_async, takes_transaction, transaction_style
+from jmsclient.trigger.declaration.binding import STYLE_REQUIREMENTS, is_async, takes_transaction, transaction_style, wraps_async
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.keys import OrderKeyFunction, is_expression, key_function, order_key_function
 from jmsclient.trigger.declaration.rates import parse_rate
@@ -90,11 +91,10 @@ class Declaration:
     destination_settings: DestinationSettings = field(default_factory=DestinationSettings)
     buffers: Mapping[Destination, ConsumerOptions] = field(default_factory=dict)
     """The consumer options, which hold the buffer sizes, for each destination under its name on the broker."""
-    loop: ApplicationLoop | None = None
-    """The application's event loop inside `async with worker`.
-
-    If it is None, each lane creates a loop for `async def` functions.
-    """
+    loop: HandlerEventLoop | None = None
+    """The event loop for `async def` functions, which the worker chooses. If it is None, each lane creates one."""
+    context: ApplicationContext = field(default_factory=ApplicationContext, compare=False)
+    """The context variables of which each call gets a copy."""
     parallel_lanes: int = 1
     """The number of lanes that consume the destination in parallel, if this declaration describes one of these lanes."""
 
@@ -279,6 +279,11 @@ class Declaration:
         return (self.destination,) if self.join is None else self.join.destinations
 
     @property
+    def uses_loop(self) -> bool:
+        """Whether the handler or the resolver needs an event loop."""
+        return is_async(self.function) or wraps_async(self.function) or (self.resolver is not None and is_async(self.resolver))
+
+    @property
     def has_stream_subscription(self) -> bool:
         """Whether the trigger stores its position in a stream."""
         return self.subscription is not None and any(source.offset is not None for source in self.destinations)
@@ -346,7 +351,9 @@ class Declaration:
 
     def order_key_function(self) -> OrderKeyFunction:
         """Return the function that finds a message's `order_by` key."""
-        return order_key_function(self.order_by if callable(self.order_by) else self.order_key, self.max_deliveries)
+        if callable(self.order_by):
+            return self.context.isolate(order_key_function(self.order_by, self.max_deliveries))
+        return order_key_function(self.order_key, self.max_deliveries)
 
 
 def _check_call(setting: str, function: Any, description: str, arguments: tuple[str, ...]) -> None:

@@ -1,4 +1,7 @@
-"""Wraps handler calls in middleware (innermost), the log context and the timeout (outermost). Unused layers are omitted."""
+"""Wraps handler calls in middleware (innermost), the log context, a copy of the context variables and the timeout (outermost).
+
+Unused layers are omitted. An async call gets its copy of the variables from its task.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,7 @@ class CallChain:
         if self.log_context:
             context = LogContext(self._declaration.name, execute, execute_async)
             execute, execute_async = context.execute, context.execute_async
+        execute = self._declaration.context.isolate(execute)
         if self._timeout is not None:
             execute, execute_async = partial(self._timeout.execute, execute), partial(self._timeout.execute_async, execute_async)
         self.execute, self.execute_async = execute, execute_async

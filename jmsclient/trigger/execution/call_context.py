@@ -51,7 +51,7 @@ class LogContext:
     """Stores the current handler or resolver call in a context variable, for `HandlerLogFilter`.
 
     This class wraps the middleware chain instead of being part of it, because `jmsclient run` always enables it and the chain would
-    slow down every message.
+    slow down every message. The variable needs no reset, because each call has its own context.
     """
 
     def __init__(self, trigger: str, execute: Callable[[Job], None], execute_async: Callable[[Job], Awaitable[None]]) -> None:
@@ -60,14 +60,10 @@ class LogContext:
         self._execute_async = execute_async
 
     def execute(self, job: Job) -> None:
-        token = _CURRENT_JOB.set((self._trigger, job))
-        try:
-            self._execute(job)
-        finally:
-            _CURRENT_JOB.reset(token)
+        _CURRENT_JOB.set((self._trigger, job))
+        self._execute(job)
 
     async def execute_async(self, job: Job) -> None:
-        """Run the job. The variable needs no reset, because each job has its own task and context."""
         _CURRENT_JOB.set((self._trigger, job))
         await self._execute_async(job)
 

@@ -115,12 +115,13 @@ class HandlerExecutor:
         self._threads = HandlerThreads(
             name, concurrency if uses_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
         )
-        uses_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
-        self._loop = HandlerLoop(name, concurrency, chain, self._on_done, declaration.loop) if uses_loop else None
+        self._loop: HandlerLoop | None = None
+        if declaration.uses_loop:
+            self._loop = HandlerLoop(name, concurrency, chain, self._on_done, declaration.loop, declaration.context)
         self._stopped = False
 
     def begin(self) -> None:
-        """Start the event loop, if the handler needs one."""
+        """Start the lane's own event loop, if it has one."""
         if self._loop is not None:
             self._loop.begin()
 

@@ -48,6 +48,11 @@ def source_lines(calls: Sequence[CallRecord]) -> list[str]:
     return [_describe(tasks[call.task] if call.task in tasks else threads.get(call.thread, [])) for call in calls]
 
 
+def thread_line(thread: int) -> str:
+    """Return the current function, file and line of the thread with this id."""
+    return _describe(thread_stacks().get(thread, []))
+
+
 def _task_stacks(tasks: Iterable[asyncio.Task[Any]]) -> dict[asyncio.Task[Any], list[FrameSummary]]:
     """Read each task's stack on the task's own event loop. Omit the tasks whose loop is blocked or closed."""
 

@@ -1,7 +1,7 @@
 """Runs `async def` handlers as tasks, up to `concurrency` at once.
 
-The event loop may be the application's. This module never blocks or stops that loop or touches its other tasks. The application may
-cancel the handler tasks at any time.
+The event loop is usually shared with other triggers, and may be the application's. This module never blocks or stops such a loop or
+touches its other tasks. The application may cancel the handler tasks at any time.
 
 Rules: TR-72, TR-73.
 """
@@ -13,12 +13,13 @@ import contextvars
 import math
 import threading
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, PrivateLoop
+from jmsclient.concurrency.contexts import ApplicationContext
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, HandlerEventLoop, PrivateLoop
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import IllegalStateError
 from jmsclient.system.fork import await_contained
@@ -31,8 +32,16 @@ STAGGERED_GROUPS = 4
 MIN_STAGGERED_GROUP_SIZE = 8
 
 
+def task_name(trigger: str) -> str:
+    """Return the name of the tasks that run a trigger's calls."""
+    return f"jmsclient-{trigger}-handler"
+
+
 class HandlerLoop:
-    """Runs up to `concurrency` async calls at once, starting them in order. Uses the application's `loop` or a private loop."""
+    """Runs up to `concurrency` async calls at once, starting them in order, each in a copy of `context`.
+
+    Without a `loop`, it creates one, and stops it in `stop`.
+    """
 
     def __init__(
         self,
@@ -40,20 +49,26 @@ class HandlerLoop:
         concurrency: int,
         chain: CallChain,
         done: Callable[[Job], None],
-        loop: ApplicationLoop | None = None,
+        loop: HandlerEventLoop | None = None,
+        context: ApplicationContext | None = None,
     ) -> None:
         self._chain = chain
         self._done = done
         self._slots = asyncio.Semaphore(concurrency)
         self._tasks: dict[asyncio.Task[None], Job] = {}  # keeps the tasks alive, because the event loop holds only weak references
-        self._task_name = f"jmsclient-{name}-handler"
+        self._task_name = task_name(name)
         self._started = 0
         self._ended = 0
         self._cancelled = False
+        self._stopped = False
         self._call_seconds = 0.0  # the duration of the latest call
         self._group_size = max(MIN_STAGGERED_GROUP_SIZE, concurrency // STAGGERED_GROUPS)
-        self._loop = loop or PrivateLoop(name, self._tasks)
-        self._sender = ThreadPoolExecutor(1, thread_name_prefix=f"jmsclient-{name}-sender")  # its thread starts on first use
+        self._own_loop: PrivateLoop | None = None
+        if loop is None:
+            loop = self._own_loop = PrivateLoop(name)
+        self._loop = loop
+        self._context = context or ApplicationContext()
+        self._sender = ThreadPool(f"jmsclient-{name}-sender", 1)  # a daemon, because a commit may wait for a loop that is blocked
         self.transaction_threads = ThreadPool(f"jmsclient-{name}-transaction", math.inf)
         """The threads that begin and end the history transactions of the running calls."""
 
@@ -67,13 +82,13 @@ class HandlerLoop:
         return threading.current_thread() is self._loop.thread
 
     def begin(self) -> None:
-        if isinstance(self._loop, PrivateLoop):
-            self._loop.thread.start()
+        if self._own_loop is not None:
+            self._own_loop.thread.start()
 
     def start(self, jobs: Sequence[Job]) -> None:
         """Schedule a task for each job. Raises IllegalStateError if the loop is closed."""
         self._started += len(jobs)
-        self._loop.call_soon(partial(self._begin, jobs))
+        self._loop.call_soon(partial(self._context.copy().run, self._begin, jobs))  # each task copies this context again
 
     def group_limit(self, iteration_seconds: float) -> int | None:
         """Return how many finished calls the pipeline should replace in one iteration, or None for all of them.
@@ -91,9 +106,10 @@ class HandlerLoop:
 
     def stop(self, timeout: float | None) -> None:
         self.cancel()
-        self._sender.shutdown(wait=False)
-        if isinstance(self._loop, PrivateLoop):
-            self._loop.stop(timeout)
+        self._stopped = True
+        self._sender.shutdown(0.0)
+        if self._own_loop is not None:
+            self._own_loop.stop(timeout)
         self.transaction_threads.shutdown(CLEANUP_TIMEOUT if timeout is None else min(timeout, CLEANUP_TIMEOUT))
 
     def run_from_thread(self, awaitable: Awaitable[object]) -> None:
@@ -123,8 +139,8 @@ class HandlerLoop:
         With `uninterruptible`, the wait ignores that cancellation too. A rollback needs this, because once the job has finished,
         the pipeline may commit anything that is still in the session.
         """
-        in_context = contextvars.copy_context().run
-        future = self._sender.submit(in_context, call, *arguments)
+        in_context = partial(contextvars.copy_context().run, call, *arguments)
+        future = self._submit(in_context)
         while True:
             try:
                 return await asyncio.wrap_future(future)  # `asyncio.shield` would cost each call another loop iteration
@@ -132,7 +148,23 @@ class HandlerLoop:
                 if self._cancelled and not uninterruptible:
                     raise
                 if future.cancel():  # the cancellation removed the call before it started, so resubmit it
-                    future = self._sender.submit(in_context, call, *arguments)
+                    future = self._submit(in_context)
+
+    def _submit(self, call: Callable[[], None]) -> Future[None]:
+        if self._stopped:
+            raise IllegalStateError("the trigger has stopped")
+        future = Future[None]()
+
+        def run() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    call()
+                    future.set_result(None)
+                except BaseException as error:  # noqa: BLE001  # the error is re-raised in the task
+                    future.set_exception(error)
+
+        self._sender.submit(run)
+        return future
 
     def _begin(self, jobs: Sequence[Job]) -> None:
         loop = asyncio.get_running_loop()

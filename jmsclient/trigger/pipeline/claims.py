@@ -65,7 +65,10 @@ class ClaimBatcher:
         self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
         """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
-        self._body_check = declaration.options.body_check
+        if self._id_from is not None and callable(declaration.id_from):
+            self._id_from = declaration.context.isolate(self._id_from)
+        body_check = declaration.options.body_check
+        self._body_check = declaration.context.isolate(body_check) if callable(body_check) else body_check
         self._has_identity_function = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._has_identity_function or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"

@@ -146,6 +146,7 @@ class MonitorPoller:
         polls: bool,
     ) -> None:
         self._function = context.declaration.monitor if polls else None
+        self._variables = context.declaration.context
         self._interval = context.declaration.options.monitor_interval
         self._max_calls = context.declaration.options.monitor_tries
         self._name = context.declaration.name
@@ -192,7 +193,7 @@ class MonitorPoller:
 
     def _call(self) -> bool:
         assert self._function is not None
-        return bool(call_contained(self._function))
+        return bool(self._variables.copy().run(call_contained, self._function))
 
     def _on_error(self, error: BaseException) -> None:
         """Report the error and count it as False, so that the monitor is called again."""

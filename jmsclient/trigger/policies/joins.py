@@ -52,7 +52,7 @@ class JoinPolicy:
         A worker finds a complete set when it polls for decided copies, and runs the set once. A set that expires is parked.
         """
         try:
-            activation = join.activation_of(item.message)
+            activation = self._declaration.context.isolate(join.activation_of)(item.message)
             envelope = encode(item.arrival.content)
             if item.parked is None:
                 envelope = with_source(envelope, self._declaration.destination, join)

@@ -65,6 +65,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "monitor_interval": (0.5, 60.0, (2.0,)),
     "monitor_tries": (0.3, None, (1,)),
     "strict": (0.1, False, (True,)),
+    "own_loop": (0.3, False, (True,)),
 }
 """The optional features, each as (probability, default value, values when enabled). A default of None keeps the `COMMON` value.
 

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache
 from types import SimpleNamespace
@@ -26,8 +26,9 @@ from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import takes_transaction
 from jmsclient.trigger.execution.threads import InlineMode
+from jmsclient.worker import loops
 from jmsclient_embedded.queues.consumer import BrokerConsumer
-from tests.scenarios.simulation.event_loop import EventLoop, Executor
+from tests.scenarios.simulation.event_loop import EventLoop
 from tests.scenarios.simulation.scheduler import Lock, Scheduler, SimpleQueue, Thread
 
 _scheduler: Scheduler
@@ -96,7 +97,6 @@ SUBSTITUTES = {
     asyncio: SimpleNamespace(**{**vars(asyncio), "new_event_loop": lambda: EventLoop(_scheduler)}),
     Future: LibraryFuture,
     concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
-    ThreadPoolExecutor: lambda *arguments, **settings: Executor(_scheduler, *arguments, **settings),
     secrets: SimpleNamespace(token_hex=_token),
     contract.new_token: _token,
     owner.this_process: lambda: _scheduler.current.process.name,
@@ -113,6 +113,7 @@ def _install() -> None:
         if subclass.__module__.startswith("jmsclient"):
             subclass.__bases__ = (LibraryThread,)
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
+    loops.PING_INTERVAL = 10.0  # and so would pings
     InlineMode.__init__.__defaults__ = (_monotonic,)
     BrokerConsumer.__hash__ = lambda consumer: (
         consumer.owner.number

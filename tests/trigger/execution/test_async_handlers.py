@@ -1,4 +1,4 @@
-"""Tests `async def` handlers and resolvers: one event loop per trigger, the concurrency limit, and cancellation at shutdown."""
+"""Tests `async def` handlers and resolvers: their thread, the concurrency limit, and cancellation at shutdown."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ def test_async_handlers_run_on_one_thread_within_the_concurrency_limit(backend: 
         wait_until(lambda: len(backend.settlements) == 9)
         names = {thread.name for thread in set(threading.enumerate()) - before}
         assert not any("handler" in name for name in names)
-    assert threads == {f"jmsclient-{Q}-loop"}
+    assert threads == {"jmsclient-default-loop"}
     assert max_running == 3
     assert verbs(backend) == [Verb.ACCEPT] * 9
     assert state(history, "8") is State.COMPLETED
-    assert not any(thread.name == f"jmsclient-{Q}-loop" for thread in set(threading.enumerate()) - before)
+    assert not any(thread.name == "jmsclient-default-loop" for thread in set(threading.enumerate()) - before)
 
 
 @pytest.mark.rule("TR-62")
@@ -267,7 +267,7 @@ def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBack
     may_finish.set()
     assert report.triggers[0].unfinished == 1
     assert [content.body() for content in backend.waiting(Q)] == ["a"]
-    wait_until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
+    wait_until(lambda: not any(thread.name == "jmsclient-default-loop" for thread in threading.enumerate()))
 
 
 def test_event_loop_closes_cleanly_if_it_is_stopped_just_as_the_last_handler_ends() -> None:
