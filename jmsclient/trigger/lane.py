@@ -79,7 +79,6 @@ class Lane:
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
-        _check_timeout(declaration)
         declaration = _with_window(declaration, capabilities)
         spec = receiver_spec(declaration, capabilities)
         transport = transport_for(spec, transport, urls, request_timeout)
@@ -149,6 +148,7 @@ class Lane:
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
             _log_read_ahead(declaration, self.read_ahead)
+            _warn_of_locking_timeout(declaration)
         if pool_role != "spare":
             _check_retention(declaration, receiver)
 
@@ -208,19 +208,18 @@ class Lane:
         return report
 
 
-def _check_timeout(declaration: Declaration) -> None:
-    """Reject `timeout` with a SQLite history transaction, because an abandoned handler would keep the database locked."""
+def _warn_of_locking_timeout(declaration: Declaration) -> None:
+    """Warn of `timeout` with a SQLite history transaction, because an abandoned handler keeps the database locked."""
     if declaration.timeout is None or declaration.history is None or not declaration.same_transaction:
         return
-    # Skip the check if the database is down. A database that can be down is not a SQLite file, and the trigger will start
-    # suspended.
-    with suppress(HistoryUnavailableError):
+    with suppress(HistoryUnavailableError):  # a database that can be down is not a SQLite file
         if declaration.history.has_single_writer():
-            raise ConfigurationError(
-                f"trigger {display_name(declaration.name)!r}: timeout= cannot be used with a HistoryTransaction on "
-                f"SQLite, because a handler "
-                "that hangs would keep the only write lock and stop every trigger; remove timeout=, or use PostgreSQL"
+            text = (
+                f"trigger {display_name(declaration.name)!r}: with a HistoryTransaction on SQLite, a handler that exceeds timeout= "
+                "keeps the only write lock, so every trigger waits until it returns; limit the handler's own calls, "
+                "or use PostgreSQL"
             )
+            emit("trigger", "timeout_keeps_lock", text, level=logging.WARNING, trigger=declaration.name)
 
 
 def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declaration:

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, Middleware, Worker, connect
+from jmsclient import Delivery, Message, Middleware, Worker, connect
 from jmsclient.errors import HistoryUnavailableError, SendError
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.entries import Command
@@ -356,11 +356,14 @@ def test_dead_letter_of_a_timed_out_handler_shows_where_the_handler_was_waiting(
     assert f"waits_{kind}" in letter.properties[ERROR_AT], letter.properties[REASON]
 
 
-def test_timeout_setting_is_rejected_for_a_handler_with_a_sqlite_history_transaction(backend, database):
+@pytest.mark.parametrize(("timeout", "warnings"), [(600, 1), (None, 0)])
+def test_timeout_with_a_sqlite_history_transaction_starts_with_a_warning(backend, database, events, timeout, warnings):
     worker = Worker(backend.url, history=database)
 
-    @worker.trigger("in", timeout=1)
+    @worker.trigger("in", timeout=timeout)
     def book(text: str, transaction: HistoryTransaction): ...
 
-    with pytest.raises(ConfigurationError, match="write lock"):
-        worker.start()
+    backend.deliver("in", "a")
+    with worker:
+        wait_until(lambda: database.statistics() == {"completed": 1})
+    assert [event.name for event in events].count("timeout_keeps_lock") == warnings

@@ -490,8 +490,7 @@ def test_low_rate_limit_survives_reconnect_and_does_not_delay_stop(backend):
 # -- with databases and brokers -----------------------------------------------------------------------------------------
 
 
-def test_abandoned_thread_cannot_commit_history_transaction(backend, events, release, tmp_path, monkeypatch):
-    monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # treat SQLite like a database server
+def test_abandoned_thread_cannot_commit_history_transaction(backend, events, release, tmp_path):
     connect = functools.partial(sqlite3.connect, tmp_path / "shop.db")
     with closing(connect()) as database, SqlHistory(connect) as history:
         database.execute("CREATE TABLE orders (name)")
