@@ -214,18 +214,19 @@ Call: TypeAlias = Callable[[Message, Delivery], Any] | BatchCall
 class SetCall:
     """Calls the handler of an AND join with a complete join set: one message from each destination (TR-63).
 
-    Each parameter is either the set's single `Delivery` or a `list` with one element per destination.
+    Each parameter is the set's single `Delivery`, its history transaction, or a `list` with one element per destination.
     """
 
     def __init__(self, function: Callable[..., Any]) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._function = _with_result_check(function)
         self._arguments = _plan_arguments(function, _set_element_type, transacted=False)
+        self._function = _with_session(function, _with_result_check(function))
 
     def __call__(self, messages: Sequence[Message], delivery: Delivery) -> Any:
         rows = [[argument(message, delivery) for argument in self._arguments] for message in messages]
         columns = zip(zip(*rows, strict=True), self._arguments, strict=True)
-        return self._function(*[column[0] if argument is _delivery_argument else list(column) for column, argument in columns])
+        shared = (_delivery_argument, _transaction_argument)
+        return self._function(*[column[0] if argument in shared else list(column) for column, argument in columns])
 
 
 def _set_element_type(hint: Any) -> Any:
@@ -361,7 +362,7 @@ def _plan_argument(
         return _delivery_argument
     if hint is Session or hint is AsyncSession:
         return _session_argument
-    if _is_transaction(annotation) and element_type is not _set_element_type:
+    if _is_transaction(annotation):
         return _transaction_argument
     convert = converter(hint)
     if convert is None:
@@ -374,7 +375,7 @@ def _problem(name: str, annotation: Any, element_type: Callable[[Any], Any]) -> 
     bodies = "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
     expected: dict[object, str] = {
         _list_element_type: f"HistoryTransaction, or list[…] of Message, Delivery, {bodies}",
-        _set_element_type: f"Delivery, or list[…] of Message, {bodies}",
+        _set_element_type: f"Delivery, HistoryTransaction, or list[…] of Message, {bodies}",
     }
     takes_lists = element_type in expected
     types = expected.get(element_type, f"Message, Delivery, HistoryTransaction, {bodies}")

@@ -300,18 +300,14 @@ def test_body_is_not_decoded_if_the_handler_has_no_body_parameter(backend: Scrip
         wait_until(lambda: calls == [1, 1])
 
 
-@pytest.mark.parametrize(
-    ("kind", "annotation"),
-    [(BatchCall, list[HistoryTransaction]), (SetCall, HistoryTransaction), (SetCall, list[HistoryTransaction])],
-)
-def test_join_handler_takes_no_history_transaction_and_batch_handler_no_list_of_them(kind, annotation):
-    def handle(transaction): ...
+@pytest.mark.parametrize("kind", [BatchCall, SetCall])
+def test_batch_and_join_handlers_take_no_list_of_history_transactions(kind):
+    def handle(transaction: list[HistoryTransaction]): ...
 
-    handle.__annotations__ = {"transaction": annotation}
     with pytest.raises(ConfigurationError) as refused:
         kind(handle)
     assert "HistoryTransaction" not in str(refused.value).partition("list[…] of ")[2]
-    assert ("expected HistoryTransaction" in str(refused.value)) == (kind is BatchCall)
+    assert "HistoryTransaction, or list[…] of" in str(refused.value)
 
 
 @pytest.mark.parametrize(

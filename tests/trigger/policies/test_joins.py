@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
 
 from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
-from jmsclient.history import DocumentHistory, State, open_history
+from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.entries import Claim
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -341,3 +346,32 @@ def test_surplus_member_of_a_join_set_is_parked_even_if_the_in_doubt_policy_is_r
         backend.deliver(A, [part("a", "a1"), part("a", "a2")])
         wait_until(lambda: len(backend.settlements) == 2)
     assert [parked_message.reason for parked_message in history.in_doubt(J) if parked_message.source == "uuid"] == ["join_taken"]
+
+
+@pytest.mark.rule("TR-63")
+@pytest.mark.parametrize("uses_orm", [False, True])
+def test_and_join_commits_its_writes_with_its_set(backend: ScriptedBackend, tmp_path: Path, uses_orm: bool) -> None:
+    connect = partial(sqlite3.connect, tmp_path / "shop.db", timeout=30, check_same_thread=False)
+    engine = create_engine("sqlite:///shop.db", creator=connect)
+
+    def book(parts: list[str], delivery: Delivery, transaction: HistoryTransaction) -> None:
+        transaction.connection.execute("INSERT INTO bookings VALUES (?, ?)", ("".join(parts), delivery.attempt))
+        if delivery.attempt == 1:
+            raise TransientError
+
+    def book_with_orm(parts: list[str], delivery: Delivery, session: Session) -> None:
+        session.execute(text("INSERT INTO bookings VALUES (:a, :b)"), {"a": "".join(parts), "b": delivery.attempt})
+        if delivery.attempt == 1:
+            raise TransientError
+
+    with closing(connect()) as database, SqlHistory(engine if uses_orm else connect) as history:
+        database.execute("CREATE TABLE bookings (parts, attempt)")
+        worker = Worker(backend.url, history=history)
+        worker.join([A, B], "and", "activation", name=J, retry=Retry(1, first=0.001))(book_with_orm if uses_orm else book)
+        backend.deliver(A, part("a", "a1"))
+        backend.deliver(B, part("b", "b1"))
+        with worker:
+            wait_until(lambda: worker.triggers[J].counters["completed"] == 3)
+        assert database.execute("SELECT * FROM bookings").fetchall() == [("ab", 2)]
+        assert (history.statistics(), history.in_doubt(J)) == ({"joined": 2, "completed": 1}, [])
+    engine.dispose()
