@@ -19,6 +19,7 @@ from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.admission import AdmissionControl
+from jmsclient.trigger.pipeline.batch_order import BatchOrder
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
@@ -126,6 +127,11 @@ def build_pipeline(
         start=ready.extend,
     )
     outage = HistoryOutage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
+    batch_order = None
+    if declaration.serial and declaration.batch > 1 and declaration.same_transaction:
+        batch_order = BatchOrder(
+            declaration.batch, in_flight, leases=leases, policy_runner=policy_runner, policy=failure_policy.history_policy
+        )
 
     shutdown = Shutdown(
         context,
@@ -170,6 +176,7 @@ def build_pipeline(
         claim_batcher=claim_batcher,
         outage=outage,
         ready=ready,
+        batch_order=batch_order,
         executor=executor,
         results=results,
         sends=sends,

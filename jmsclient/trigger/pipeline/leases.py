@@ -59,6 +59,13 @@ class Leases:
                 item.history_lost = True
         self._next_renewal = min(self._next_renewal, renew_at)
 
+    def start_run_time(self, items: Sequence[WorkItem]) -> None:
+        """Count the run time of these messages from now, because they have waited since their claim."""
+        now = self._clock.monotonic()
+        for item in items:
+            item.started = now
+            item.renew_until = None if self._max_run_time is None else now + self._max_run_time
+
     def tick(self, now: float) -> None:
         """Renew the leases that are due."""
         if now < self._next_renewal:

@@ -26,6 +26,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.admission import AdmissionControl
+from jmsclient.trigger.pipeline.batch_order import BatchOrder
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
@@ -57,6 +58,7 @@ class PipelineParts:
     outage: HistoryOutage
     ready: list[WorkItem | ResolverCall]
     """The calls to start at the end of this iteration."""
+    batch_order: BatchOrder | None
     executor: HandlerExecutor
     results: CallResults
     sends: PendingSends
@@ -282,6 +284,8 @@ class Pipeline:
         self._run_due(now)
         admission.take(now)
         parts.outage.exchange(now)
+        if parts.batch_order is not None:
+            parts.batch_order.restrict(parts.ready)
         in_flight.settle()
         if admission.one_per_commit:
             if self.is_occupied:

@@ -13,7 +13,7 @@ from random import random
 from typing import Any
 
 from jmsclient.history.entries import Claim, Reply
-from jmsclient.transport.contract import RELEASE
+from jmsclient.transport.contract import RELEASE, Verb
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
@@ -217,6 +217,7 @@ class PolicyRunner:
         have to wait for it: in a serial trigger, with `order_by`, or with a window of one (IF-12).
         """
         in_flight, arrival = self._in_flight, item.arrival
+        item.requeued = redelivery.outcome.verb is not Verb.DEAD_LETTER and item.parked is None
         if redelivery.counted and not arrival.handed_over and not in_flight.detached:
             self._intake.handing_over([arrival])
         if not redelivery.wait or arrival.settled or in_flight.detached:

@@ -27,6 +27,7 @@ from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import PUT_BACK, failed_run
 from jmsclient.trigger.policies.disposal import COPY_RETRY_DELAY, ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
+from jmsclient.trigger.policies.history_failures import DISPLACED
 from jmsclient.trigger.policies.joins import JoinPolicy
 from jmsclient.trigger.policies.sends import is_being_sent_again
 from jmsclient.trigger.state.context import TriggerContext
@@ -100,8 +101,8 @@ class DuplicatePolicy:
         """
         if reply is not None and reply.done:
             previous_state = reply.entry.called if reply.entry is not None else None
-            # Earlier runs do not count as retries if an operator decided to run the message, or if its worker died.
-            if previous_state not in (None, State.RETRYING.value):
+            # Earlier runs do not count as retries if an operator decided to run the message, its worker died, or it has not failed.
+            if reply.entry is not None and (previous_state != State.RETRYING.value or reply.entry.reason == DISPLACED):
                 item.earlier_runs = item.attempt - 1
             self._emit("claimed", item, DETAIL_LEVEL, "is claimed", over=previous_state, fencing_token=reply.fencing_token)
             self._count_abandoned(item, reply)

@@ -12,7 +12,7 @@ from jmsclient.errors import HistoryDataError, describe_error
 from jmsclient.history.entries import Command, Park, State
 from jmsclient.history.failures import is_ended_transaction
 from jmsclient.jms.receiving.failure_tracker import MAX_REDELIVERY_DELAY, delay_after_failures
-from jmsclient.transport.contract import RETRY
+from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.state.call_record import CallRecord
@@ -23,6 +23,8 @@ from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "history_refused"
+DISPLACED = "displaced"
+"""The reason in the entry of a message that was released only to stay behind an earlier one."""
 MAX_RERUNS = 20
 """The number of failed history transactions after which the message itself is the likely cause.
 
@@ -131,6 +133,11 @@ class HistoryFailurePolicy:
         limiter = self._context.rate_limiter
         delay = 0.0 if limiter is None else limiter.reserve(self._context.clock.monotonic())
         return (yield from self._rerun(item, delay, redeliverable))
+
+    def displaced(self, item: WorkItem) -> PolicySteps:
+        """Release a message that has to stay behind an earlier one of its batch, which was released for redelivery."""
+        yield from self._disposal.release(item, State.RETRYING, reason=DISPLACED)
+        return Redeliver(RELEASE)
 
     def cancelled(self, item: WorkItem) -> PolicySteps:
         """Release the claim of a cancelled handler whose transaction has rolled back, so that its redelivery runs at once."""

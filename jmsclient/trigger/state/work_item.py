@@ -99,6 +99,8 @@ class WorkItem:
     """The parked copy from which the message was restored, or None (TR-34)."""
     renew_at: float | None = None
     renew_until: float | None = None
+    requeued: bool = False
+    """Whether a policy has returned the message to its queue, at once or after a delay."""
     resolved: bool = False
     """Whether the resolver has classified the message as New."""
     retries: int = 0

@@ -3,6 +3,7 @@
 import logging
 import sqlite3
 import threading
+from collections import Counter
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from uuid import uuid4
@@ -75,9 +76,15 @@ def order(name, body=None):
     return Message(body or name, properties={"uuid": name})
 
 
+@pytest.fixture
+def backend():
+    with ScriptedBackend() as backend:
+        yield backend
+
+
 @pytest.fixture(params=["sqlite", *SERVERS])
-def shop(request, tmp_path):
-    with ScriptedBackend() as backend, ExitStack() as stack:
+def shop(request, backend, tmp_path):
+    with ExitStack() as stack:
         if request.param == "sqlite":
             source = partial(sqlite3.connect, tmp_path / "shop.db", timeout=TIMEOUT)
         elif request.param == "psycopg":
@@ -230,3 +237,88 @@ def test_history_that_completes_one_message_per_transaction_is_refused(tmp_path)
         worker.trigger(QUEUE, batch=2)(book)
         with pytest.raises(ConfigurationError, match="SingleHistory cannot complete a batch"):
             worker.start()
+
+
+# -- order ------------------------------------------------------------------------------------------------------------------
+
+
+def raise_transient(delivery):
+    raise TransientError("busy")
+
+
+def fail_transient(delivery):
+    delivery.fail(TransientError("busy"))
+
+
+class Ledger:
+    """A serial trigger that writes eight numbers in batches of six. `failures` counts the runs that fail, by number."""
+
+    def __init__(self, backend, tmp_path, fail, failures, **settings):
+        self.connect, self.failures = partial(sqlite3.connect, tmp_path / "ledger.db", timeout=TIMEOUT), Counter(failures)
+        self.history = SqlHistory(self.connect, operation_timeout=TIMEOUT)
+        self.worker = Worker(backend.url, history=self.history)
+        self.query("CREATE TABLE ledger (number)")
+        backend.deliver(QUEUE, [order(str(number)) for number in range(1, 9)])
+
+        @self.worker.trigger(QUEUE, name="ledger", batch=6, batch_wait=0.05, error_destination=ERRORS, **settings)
+        def write(numbers: list[str], transaction: HistoryTransaction, deliveries: list[Delivery]):
+            for number, delivery in zip(numbers, deliveries, strict=True):
+                transaction.connection.execute("INSERT INTO ledger VALUES (?)", (number,))
+                if self.failures[number]:
+                    self.failures[number] -= 1
+                    fail(delivery)
+
+    def query(self, statement):
+        with closing(self.connect()) as connection:
+            return connection.execute(statement).fetchall()
+
+    @property
+    def written(self):
+        return "".join(number for (number,) in self.query("SELECT number FROM ledger ORDER BY rowid"))
+
+
+@pytest.mark.rule("TR-62")
+@pytest.mark.parametrize("fail", [raise_transient, fail_transient])
+@pytest.mark.parametrize(
+    ("failures", "settings", "written"),
+    [
+        (2, {"retry": Retry(3, first=0.01)}, "12345678"),
+        (5, {"retry": Retry(5, first=0.01, factor=1)}, "12345678"),
+        (99, {"retry": Retry(2, first=0.01)}, "1245678"),
+        (2, {"on_error": "redeliver"}, "12345678"),
+        (4, {"on_error": "redeliver", "max_deliveries": 9}, "12345678"),
+    ],
+    ids=["retried", "retried-often", "dead-lettered", "redelivered", "redelivered-often"],
+)
+def test_serial_trigger_keeps_its_order_after_a_rollback(backend, tmp_path, fail, failures, settings, written):
+    ledger = Ledger(backend, tmp_path, fail, {"3": failures}, **settings)
+    with ledger.history, ledger.worker:
+        wait_until(lambda: verbs(backend).count(Verb.ACCEPT) == 8)
+    assert ledger.written == written
+
+
+@pytest.mark.rule("TR-62")
+@pytest.mark.parametrize("fail", [raise_transient, fail_transient])
+@pytest.mark.parametrize("settings", [{"retry": Retry(1, first=600)}, {"on_retry_failure": "suspend"}], ids=["stop", "suspension"])
+def test_messages_behind_a_postponed_one_wait_for_the_next_run(backend, tmp_path, events, fail, settings):
+    ledger = Ledger(backend, tmp_path, fail, {"3": 99}, **settings)
+    with ledger.history:
+        with ledger.worker:
+            wait_until(lambda: ledger.written == "12" and (named(events, "retrying") or named(events, "suspended")))
+        assert ledger.written == "12"
+        ledger.failures.clear()
+        with ledger.worker:
+            wait_until(lambda: verbs(backend).count(Verb.ACCEPT) == 8)
+    assert ledger.written == "12345678"
+
+
+def test_message_that_was_released_behind_another_keeps_its_retries(backend, tmp_path, events):
+    def fail(delivery):
+        if delivery.message.body == "3":
+            raise ValueError("bad number")
+        raise TransientError("busy")
+
+    ledger = Ledger(backend, tmp_path, fail, {"3": 4, "5": 2}, on_error="redeliver", retry=Retry(2, first=0.01))
+    with ledger.history, ledger.worker:
+        wait_until(lambda: verbs(backend).count(Verb.ACCEPT) == 8)
+    assert (ledger.written, {event.fields["id"] for event in named(events, "handler_failed")}) == ("12345678", {"3"})
