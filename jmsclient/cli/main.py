@@ -72,6 +72,10 @@ class LazyGroup(click.Group):
         command: click.Command = getattr(importlib.import_module(module), attribute)
         return command
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        _require_command(ctx, args)
+        return super().parse_args(ctx, args)
+
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
         if args[0] in READ_ONLY_COMMANDS or " ".join(args[:2]) in READ_ONLY_COMMANDS:
             ctx.with_resource(without_migration("store", "history"))
@@ -79,7 +83,17 @@ class LazyGroup(click.Group):
         # migration, because the application may send messages during the import.
         elif args[0] == "config":
             ctx.with_resource(without_migration("history"))
-        return super().resolve_command(ctx, args)
+        name, command, rest = super().resolve_command(ctx, args)
+        if isinstance(command, click.Group):
+            _require_command(click.Context(command, ctx, name, resilient_parsing=ctx.resilient_parsing), rest)
+        return name, command, rest
+
+
+def _require_command(group: click.Context, arguments: list[str]) -> None:
+    """Print the help of a group that was given no command, and exit with a usage error. Click 8.1 would report success."""
+    if not arguments and not group.resilient_parsing:
+        click.echo(group.get_help(), err=True)
+        group.exit(USAGE)
 
 
 @click.command(
@@ -97,9 +111,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     use_utf8_output()
     try:
         result = jmsclient.main(arguments, prog_name="jmsclient", standalone_mode=False, windows_expand_args=False)
-    except click.exceptions.NoArgsIsHelpError as help_request:
-        help_request.show()
-        return USAGE
     except click.ClickException as error:
         print_error(_error_text_with_hint(error))
         return error.exit_code

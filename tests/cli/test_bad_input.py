@@ -141,3 +141,10 @@ def test_version_option_prints_the_version(jmsclient: CommandLine) -> None:
     result = jmsclient("--version")
     assert result.returncode == 0
     assert result.stdout.startswith("jmsclient, version ")
+
+
+@pytest.mark.parametrize("group", [[], ["history"], ["dead-letters"]], ids=str)
+def test_group_without_a_command_prints_its_help_as_a_usage_error(jmsclient: CommandLine, group: list[str]) -> None:
+    result = jmsclient(*group)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr == jmsclient(*group, "--help").stdout

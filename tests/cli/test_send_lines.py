@@ -57,7 +57,6 @@ def test_lines_option_sends_all_lines_or_none(tmp_path, monkeypatch, piped, data
         ('\ufeff{"id": 1}', False),
     ],
 )
-def test_body_that_looks_like_json_but_is_invalid_gets_a_warning(tmp_path, body, warns):
-    result = CliRunner().invoke(send, ["q", body, "--url", f"embedded:?store={tmp_path}/store"])
-    assert result.exit_code == 0
-    assert ("not valid JSON" in result.stderr) == warns
+def test_body_that_looks_like_json_but_is_invalid_gets_a_warning(tmp_path, capsys, body, warns):
+    assert not send.main(["q", body, "--url", f"embedded:?store={tmp_path}/store"], standalone_mode=False)
+    assert ("not valid JSON" in capsys.readouterr().err) == warns
