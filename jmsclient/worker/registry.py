@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, TypeVar, cast
 
-from jmsclient.destination import Destination, parse_destination
-from jmsclient.errors import ConfigurationError, TransientError
+from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.errors import ConfigurationError, IllegalStateError, TransientError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.options import (
     Retry,
@@ -70,16 +70,20 @@ class TriggerRegistry:
 
     def __init__(self, middleware: Sequence[Middleware] = ()) -> None:
         self.definitions: dict[str, TriggerDefinition] = {}
+        self.is_running: Callable[[], bool] = lambda: False
+        """Returns whether the worker that owns this registry is running. It would then ignore a new trigger."""
         self._middleware = middleware
         self._children: list[TriggerRegistry] = []
         # Weak references, so that a module-level router does not keep workers alive.
         self._parents: weakref.WeakSet[TriggerRegistry] = weakref.WeakSet()
 
     def include(self, child: TriggerRegistry) -> None:
-        """Add the present and future triggers of `child`. Raises ConfigurationError."""
+        """Add the present and future triggers of `child`. Raises ConfigurationError or IllegalStateError."""
         if self._contains(child) or child._contains(self):
             raise ConfigurationError("the router is already included, or would include itself: remove this include()")
         self._check_names(child.definitions)
+        for name in child.definitions:
+            self._check_not_running(name)
         for name, definition in child.definitions.items():
             self._add(name, definition)
         self._children.append(child)
@@ -94,6 +98,15 @@ class TriggerRegistry:
                 raise ConfigurationError(f"trigger {name!r} is declared twice: give the second one a name=")
         for parent in self._parents:
             parent._check_names(names)
+
+    def _check_not_running(self, name: str) -> None:
+        if self.is_running():
+            raise IllegalStateError(
+                f"trigger {display_name(name)!r} cannot be added to a running worker: "
+                "declare it, or import its module, before the worker starts and enters its lifespan"
+            )
+        for parent in self._parents:
+            parent._check_not_running(name)
 
     def _add(self, name: str, definition: TriggerDefinition) -> None:
         if self._middleware:
@@ -172,6 +185,7 @@ class TriggerRegistry:
                 _check_signature(definition)
             except ConfigurationError:  # the handler may still be valid, because the settings file may set `batch` or `transacted`
                 _check_signature(TriggerTables().apply(definition))
+            self._check_not_running(name)
             self._add(name, definition)
             return function
 

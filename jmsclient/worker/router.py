@@ -35,6 +35,7 @@ class Router:
 
         Raises:
             ConfigurationError: The destination or the function's annotations are invalid.
+            IllegalStateError: A worker that includes this router is running.
         """
         return self._registry.trigger(destination, settings)
 
@@ -60,6 +61,7 @@ class Router:
 
         Raises:
             ConfigurationError: An argument is invalid.
+            IllegalStateError: A worker that includes this router is running.
         """
         return self._registry.join(destinations, kind, activation, expires, settings)
 
@@ -71,6 +73,7 @@ class Router:
 
         Raises:
             ConfigurationError: A trigger's name is taken, or the router is already included. No trigger is added.
+            IllegalStateError: A worker that includes this router is running.
         """
         self._registry.include(registry_of(router))
 

@@ -96,15 +96,15 @@ class Worker:
         """The middleware of all triggers. Changes apply at the next start."""
         self._run = WorkerRun(self._config)
         self._hosted: HostedRun | None = None
+        self._config.registry.is_running = self._runs_in_this_process
 
     # -- declaring --------------------------------------------------------------------------------------------------
 
     def trigger(self, destination: str | Destination, **settings: Unpack[TriggerSettings]) -> Callable[[Function], Function]:
         """Declare the decorated function as the handler of a destination's messages.
 
-        The handler and resolver may be `async def`. They run on the application's event loop inside `async with worker`, and
-        otherwise on the trigger's own loop. A handler that outlasts the grace period is cancelled, and its message is In Doubt
-        when redelivered.
+        The handler and resolver may be `async def`. All triggers share one event loop, which inside `async with worker` is the
+        application's. A handler that outlasts the grace period is cancelled, and its message is In Doubt when redelivered.
 
         Args:
             destination: A queue name, a URI or a destination.
@@ -115,6 +115,7 @@ class Worker:
 
         Raises:
             ConfigurationError: The destination or the function's annotations are invalid.
+            IllegalStateError: The worker is running.
         """
         return self._config.registry.trigger(destination, settings)
 
@@ -146,17 +147,19 @@ class Worker:
 
         Raises:
             ConfigurationError: An argument is invalid.
+            IllegalStateError: The worker is running.
         """
         return self._config.registry.join(destinations, kind, activation, expires, settings)
 
     def include(self, router: Router) -> None:
-        """Add a router's triggers, including those that it declares later. A running worker gets them at its next start.
+        """Add a router's triggers, including those that it declares later.
 
         Args:
             router: The router to add. Its triggers keep their names, and therefore their history entries.
 
         Raises:
             ConfigurationError: A trigger's name is taken, or the router is already included. No trigger is added.
+            IllegalStateError: The worker is running.
         """
         self._config.registry.include(registry_of(router))
 
@@ -342,6 +345,9 @@ class Worker:
             raise ConfigurationError("the worker has no trigger: decorate a function with @worker.trigger(destination)")
         return WorkerRun(self._config, self.name, self.middleware, self._hosted, thread)
 
+    def _runs_in_this_process(self) -> bool:
+        return self.running and self._run.process == os.getpid()
+
     def _relays_outbox(self) -> bool:
         """Return whether the worker will relay the application's outbox, and so has work even without a trigger."""
         return self._config.outbox is not None
@@ -382,6 +388,7 @@ class Worker:
             raise IllegalStateError("the worker is already running with its own URL and history: stop it first")
         original = self._config
         self._config = original.within(environment, self.name)
+        self._config.registry.is_running = self._runs_in_this_process
         try:
             yield self._config.subscriptions()
         finally:

@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from jmsclient import ConfigurationError, Middleware, Router, Worker
+from jmsclient import ConfigurationError, IllegalStateError, Middleware, Router, Worker
 from jmsclient.worker.worker import config_of
 
 
@@ -47,6 +47,52 @@ def test_include_with_a_name_clash_adds_no_trigger():
     with pytest.raises(ConfigurationError, match="'queue:///b' is declared twice"):
         worker.include(router)
     assert list(config_of(worker).declared()) == ["queue:///b"]
+
+
+def router_with_trigger():
+    router = Router()
+    router.trigger("late")(ignore)
+    return router
+
+
+LATE_DECLARATIONS = {
+    "trigger": lambda worker, router: worker.trigger("late")(ignore),
+    "join": lambda worker, router: worker.join(["late", "later"], "or", "order", name="late")(ignore),
+    "include": lambda worker, router: worker.include(router_with_trigger()),
+    "router's trigger": lambda worker, router: router.trigger("late")(ignore),
+    "router's include": lambda worker, router: router.include(router_with_trigger()),
+}
+
+
+@pytest.mark.rule("TR-59")
+@pytest.mark.parametrize("isolated", [False, True])
+@pytest.mark.parametrize("declare", LATE_DECLARATIONS.values(), ids=LATE_DECLARATIONS)
+def test_trigger_is_refused_while_the_worker_runs_and_accepted_after_the_stop(request, declare, isolated):
+    worker, outer, inner = Worker("embedded:late"), Router(), Router()
+    worker.trigger("early")(ignore)
+    outer.include(inner)
+    worker.include(outer)
+    if isolated:
+        request.getfixturevalue("jms").isolate(worker)
+    with worker:
+        with pytest.raises(IllegalStateError, match="'late' cannot be added to a running worker"):
+            declare(worker, inner)
+        assert not worker.starting
+    declare(worker, inner)  # would be declared twice if the refusal had left it behind
+
+
+@pytest.mark.rule("TR-59")
+def test_trigger_that_the_lifespan_declares_fails_the_start():
+    @contextmanager
+    def lifespan(worker):
+        worker.trigger("late")(ignore)
+        yield
+
+    worker = Worker("embedded:late", lifespan=lifespan)
+    worker.trigger("early")(ignore)
+    with pytest.raises(IllegalStateError, match="before the worker starts and enters its lifespan"):
+        worker.start()
+    assert not worker.running
 
 
 def test_invalid_includes_are_refused():
