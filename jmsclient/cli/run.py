@@ -96,6 +96,7 @@ def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignme
         redirect(url, attach_url)
     worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
     config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
+    config_of(worker).spare_triggers = assignment.spares
     with reporting_liveness(worker, assignment.liveness_file):
         return _run_and_serve_parent_queries(worker, assignment)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from jmsclient.trigger.running import TriggerState
@@ -18,6 +18,8 @@ class Assignment:
 
     triggers: dict[str, TriggerState]
     """The child's triggers with their initial states."""
+    spares: list[str] = field(default_factory=list)
+    """The child's triggers that the first child runs too."""
     urls: dict[str, str]
     """Maps each URL of the embedded broker to the URL that attaches to the parent process.
 

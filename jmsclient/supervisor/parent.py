@@ -54,8 +54,12 @@ class Supervisor:
             if urls:
                 resources.enter_context(connect(settings["url"]))
             folder = resources.enter_context(TemporaryDirectory(prefix="jmsclient-"))
-            for number, names in enumerate(distribute_triggers(self.worker, settings["workers"]), 1):
-                assignment = Assignment(triggers=dict.fromkeys(names, "enabled"), urls=urls, socket_prefix=f"{folder}/{number}")
+            plan = distribute_triggers(self.worker, settings["workers"])
+            for number, names in enumerate(plan, 1):
+                spares = [name for name in names if number > 1 and name in plan[0]]
+                assignment = Assignment(
+                    triggers=dict.fromkeys(names, "enabled"), spares=spares, urls=urls, socket_prefix=f"{folder}/{number}"
+                )
                 self.slots.append(ProcessSlot(number, self._command, assignment))
             resources.enter_context(ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots)))
             if settings["control"] is not None:

@@ -41,8 +41,11 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
 
 def _single_process_reason(arguments: Mapping[str, Any]) -> str | None:
     history = arguments["history"]
-    if arguments.get("subscription") is None and any(isinstance(destination, Topic) for destination in destinations_of(arguments)):
-        return "each process would get every message of its topic; set subscription= to run it in all processes"
+    for destination in destinations_of(arguments) if arguments.get("subscription") is None else ():
+        if isinstance(destination, Topic):
+            return "each process would get every message of its topic; set subscription= to run it in all processes"
+        if destination.offset is not None:
+            return "each process would get every message of its stream; set subscription= to let the others stand by"
     if arguments.get("order_by"):
         return (
             f"it orders messages by key; to run it in all processes, replace order_by={arguments['order_by']!r} with ordered=False"

@@ -196,6 +196,8 @@ class Receiver(ABC):
     """Whether this destination marks a released message as redelivered or counts it towards a delivery limit, even if the
     connection declares `release_without_count`.
     """
+    is_stream = False
+    """Whether the queue is a stream, which gives every consumer every message."""
     read_ahead_note = ""
     """A sentence about the provider's own read ahead, which `ReadAhead.explain` appends."""
     hold_limit: float | None = None

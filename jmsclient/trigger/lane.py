@@ -39,7 +39,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
-from jmsclient.trigger.stream_subscription import StreamSubscription
+from jmsclient.trigger.stream_subscription import IdleReceiver, StreamSubscription
 from jmsclient.trigger.subscription import receiver_spec, transport_for
 
 OPEN_TIMEOUT = 30.0
@@ -120,6 +120,9 @@ class Lane:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:
             receiver = self._stream.open(deadline) if self._stream else self._session.open_receiver(spec, intake, deadline)
+            if declaration.is_spare and receiver.is_stream:  # without an offset, only the broker knows that a queue is a stream
+                receiver.close(deadline)
+                receiver = IdleReceiver(declaration)
         except BaseException:
             self.close_session()
             raise

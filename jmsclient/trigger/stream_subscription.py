@@ -47,6 +47,30 @@ class ReportedPosition:
         return self._read()
 
 
+class IdleReceiver(Receiver):
+    """Replaces the receiver of a stream without a subscription, if another process of the same worker consumes it (OP-5)."""
+
+    def __init__(self, declaration: Declaration) -> None:
+        text = (
+            f"trigger {display_name(declaration.name)!r} consumes {display_name(declaration.destination)} in one process only, "
+            "because it is a stream and each process would get every message"
+        )
+        emit("worker", "not_spread", text, level=logging.WARNING, trigger=declaration.name)
+
+    @property
+    def present(self) -> None:
+        return None
+
+    def request(self, count: int) -> None:
+        pass
+
+    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        pass
+
+    def close(self, deadline: float | None) -> None:
+        pass
+
+
 class StreamSubscription(Receiver):
     """A receiver that consumes while it holds the lease. While it stands by, it behaves like a receiver during an outage.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import replace
 from types import EllipsisType
@@ -78,6 +78,8 @@ class WorkerConfig:
         self.isolated = False
         """Whether this is a copy for a test (see `within`), which ignores the environment variables and the settings file."""
         self.initial_states: Mapping[str, TriggerState] = {}
+        self.spare_triggers: Collection[str] = ()
+        """The triggers that an earlier process of `--workers` runs too."""
         self.on_request: Callable[[OperatorRequest], None] = lambda _: None
         self._history = history
 

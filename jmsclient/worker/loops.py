@@ -8,11 +8,10 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, get_type_hints
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.contexts import ApplicationContext
@@ -20,8 +19,7 @@ from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, 
 from jmsclient.destination import display_name
 from jmsclient.errors import IllegalStateError
 from jmsclient.events import emit
-from jmsclient.jms.session import Session
-from jmsclient.trigger.declaration.binding import _annotated_function
+from jmsclient.trigger.declaration.binding import takes_blocking_session
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.long_runs import thread_line
 from jmsclient.trigger.execution.tasks import task_name
@@ -144,10 +142,6 @@ class LoopMonitor:
             "use await or asyncio.to_thread, or give the trigger options=TriggerOptions(own_loop=True)"
         )
         emit("worker", "loop_blocked", text, level=logging.WARNING, trigger=trigger, line=line)
-
-
-def takes_blocking_session(function: Callable[..., Any]) -> bool:
-    return Session in get_type_hints(_annotated_function(function)).values()
 
 
 def _describe(declaration: Declaration) -> str:

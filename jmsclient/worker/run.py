@@ -231,6 +231,7 @@ class WorkerRun:
                 destinations.resolve(destination): destinations.options(destination)
                 for destination in self._config.definitions[name].destinations
             },
+            is_spare=name in self._config.spare_triggers,
         )
 
     def _open_history(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:

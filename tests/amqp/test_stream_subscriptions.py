@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -21,6 +22,7 @@ from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
+from jmsclient.worker.worker import config_of
 from tests.support.amqp.rabbitmq import channel_to, texts
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -217,6 +219,25 @@ def test_retried_dead_letter_runs_in_its_own_subscription_only(url, stream, subs
         send("c")
         reader = connection.create_session().create_consumer(f"{stream}?offset=first")
         assert [reader.receive(TIMEOUT).body for _ in range(3)] == [b"a", b"b", b"c"]
+
+
+@pytest.mark.rule("OP-5")
+def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, stream, emitted):
+    first, spare, runs = Worker(url, history=None), Worker(url, history=None), Counter()
+    for role, worker in (("first", first), ("spare", spare)):
+        worker.trigger(stream, name="book")(partial(lambda role: runs.update([role]), role))
+    config_of(spare).spare_triggers = ["book"]
+    with spare, first:
+        trigger = spare.triggers["book"]
+        for change in (trigger.suspend, trigger.resume, trigger.disable, trigger.enable):
+            change()
+        with connect(url) as connection:
+            for _ in range(20):
+                connection.send(stream, "x")
+        wait_until(lambda: runs["first"] == 20)
+        assert trigger.running
+    assert runs == {"first": 20}
+    assert any(event.name == "not_spread" for event in emitted)
 
 
 def test_start_of_a_segment_is_no_gap(url, stream, subscriber, send, ran, emitted):

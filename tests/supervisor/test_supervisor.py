@@ -12,12 +12,15 @@ import pytest
 from jmsclient import Worker, WorkerOptions
 from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.exporters.aggregation import MetricsAggregator, ProcessMetrics
+from jmsclient.settings import SettingsSource
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.child import ChildCommand
 from jmsclient.supervisor.control import forward_to_children
+from jmsclient.supervisor.parent import Supervisor
 from jmsclient.supervisor.plan import attach_urls, distribute_triggers
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.web import supervisor_health
+from jmsclient.worker.worker import config_of
 
 
 @pytest.mark.rule("OP-5")
@@ -29,6 +32,9 @@ from jmsclient.web import supervisor_health
         ("q", {}, "set ordered=False"),
         ("q", {"concurrency": 8, "order_by": "customer"}, "replace order_by='customer'"),
         ("topic:///t", {"concurrency": 2}, "set subscription="),
+        ("s?offset=first", {"concurrency": 2, "history": "sqlite:h.db"}, "every message of its stream"),
+        ("s?offset=0", {"ordered": False}, "every message of its stream"),
+        ("s?offset=first", {"concurrency": 2, "history": "sqlite:h.db", "subscription": "billing"}, None),
         ("q", {"concurrency": 2, "history": "memory:"}, "set history='sqlite:FILE'"),
     ],
 )
@@ -40,6 +46,25 @@ def test_only_unordered_shareable_triggers_run_in_every_process(
         worker.trigger(destination, name=name, **settings)(lambda: None)
     assert distribute_triggers(worker, 3) == ([["a"], ["b"]] if advice else [["a", "b"]] * 3)
     assert advice in caplog.text if advice else "one process only" not in caplog.text
+
+
+@pytest.mark.rule("OP-5")
+@pytest.mark.parametrize("source", ["topic:///t", "s?offset=next"])
+def test_join_with_a_topic_or_stream_runs_in_one_process(source: str) -> None:
+    worker = Worker()
+    worker.join(["q", source], "or", "order", name="a", concurrency=2)(lambda: None)
+    assert distribute_triggers(worker, 2) == [["a"]]
+
+
+@pytest.mark.rule("OP-5")
+def test_trigger_in_several_processes_is_a_spare_in_all_but_the_first() -> None:
+    worker = Worker("amqp://127.0.0.1")
+    for name, ordered in (("a", True), ("b", True), ("spread", False)):
+        worker.trigger(name, name=name, ordered=ordered)(lambda: None)
+    config_of(worker).flags = SettingsSource({"workers": 2}, str)
+    with Supervisor(worker, ChildCommand(arguments=(), folder=".")) as supervisor:
+        assignments = [(list(slot.assignment.triggers), slot.assignment.spares) for slot in supervisor.slots]
+    assert assignments == [(["a", "spread"], []), (["b", "spread"], ["spread"])]
 
 
 def test_single_process_warning_shows_the_plain_queue_name(caplog: pytest.LogCaptureFixture) -> None:

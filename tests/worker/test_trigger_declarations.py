@@ -10,7 +10,18 @@ import pytest
 from jmsclient import ConfigurationError, TriggerSettings, Worker
 from jmsclient.trigger.declaration.spec import Declaration
 
-NON_SETTING_FIELDS = {"destination", "function", "join", "parallel_lanes", "loop", "destination_settings", "buffers", "relay"}
+NON_SETTING_FIELDS = {
+    "destination",
+    "function",
+    "join",
+    "parallel_lanes",
+    "loop",
+    "context",
+    "is_spare",
+    "destination_settings",
+    "buffers",
+    "relay",
+}
 """The fields of `Declaration` that are not settings. They come from the call's arguments or from the running worker."""
 
 

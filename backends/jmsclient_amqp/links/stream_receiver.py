@@ -29,6 +29,8 @@ class StreamReceiver(RedeliveringReceiver):
     It logs a warning if messages may be skipped.
     """
 
+    is_stream = True
+
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
         super().__init__(context, session, spec, sink)
         previous = spec.resume.position if isinstance(spec.resume, ResumeState) else None

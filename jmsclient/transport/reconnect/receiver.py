@@ -95,6 +95,7 @@ class ReconnectingReceiver(Receiver):
         self.error_destination = inner.error_destination
         self.may_drop_released = inner.may_drop_released
         self.release_counts = inner.release_counts
+        self.is_stream = inner.is_stream
         self.redelivery_delay = inner.redelivery_delay
         self.resume_state = inner.resume_state
 

@@ -349,6 +349,11 @@ def takes_async_session(function: Callable[..., Any]) -> bool:
     return AsyncSession in get_type_hints(_annotated_function(function)).values()
 
 
+def takes_blocking_session(function: Callable[..., Any]) -> bool:
+    """Return whether the handler has a `Session` parameter, whose calls would block an event loop."""
+    return Session in get_type_hints(_annotated_function(function)).values()
+
+
 def _session_argument(_: Message, delivery: Delivery) -> Session | AsyncSession | None:
     return delivery.handler_session
 

@@ -95,6 +95,8 @@ class Declaration:
     """The event loop for `async def` functions, which the worker chooses. If it is None, each lane creates one."""
     context: ApplicationContext = field(default_factory=ApplicationContext, compare=False)
     """The context variables of which each call gets a copy."""
+    is_spare: bool = False
+    """Whether an earlier process of `--workers` runs this trigger too. A stream is then left to that process."""
     parallel_lanes: int = 1
     """The number of lanes that consume the destination in parallel, if this declaration describes one of these lanes."""
 
