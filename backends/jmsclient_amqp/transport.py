@@ -207,6 +207,7 @@ class AmqpTransport(Transport):
         if warning := self._measurements.mismatch_warning(self.peer):
             emit("amqp", "measured_elsewhere", warning, level=logging.WARNING)
         context.sessions.single_session = product.single_session
+        self.max_sessions = context.sessions.capacity(session_per_receiver=product.session_per_receiver)
         if product.needs_queue_declaration:
             context.queues = DeclaredQueues(context)
 
@@ -269,6 +270,10 @@ class AmqpTransport(Transport):
         return lost
 
     # -- implementation of `Transport` ------------------------------------------------------------------------------
+
+    @property
+    def session_count(self) -> int:
+        return len(self._sessions)
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> AmqpSession:
         self.context.check_open()

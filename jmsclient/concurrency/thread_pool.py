@@ -21,14 +21,15 @@ _logger = logger_of("background")
 class ThreadPool:
     """Runs calls on daemon threads whose names begin with `name`. Thread-safe."""
 
-    def __init__(self, name: str, max_threads: float = MAX_THREADS) -> None:
+    def __init__(self, name: str, max_threads: float = MAX_THREADS, *, idle_timeout: float | None = None) -> None:
         self._name = name
         self._max_threads = max_threads
+        self._idle_timeout = idle_timeout
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()  # guards the next three attributes
         self._unfinished_calls = 0
         self._threads_started = 0
-        self._threads: set[threading.Thread] = set()
+        self._threads: list[threading.Thread] = []
 
     def __len__(self) -> int:
         """Return the number of running and queued calls."""
@@ -41,7 +42,7 @@ class ThreadPool:
             if len(self._threads) < min(self._unfinished_calls, self._max_threads):
                 self._threads_started += 1
                 thread = threading.Thread(target=self._run, name=f"{self._name}-{self._threads_started}", daemon=True)
-                self._threads.add(thread)
+                self._threads.append(thread)
                 thread.start()
         self._queue.put(call)
 
@@ -62,7 +63,7 @@ class ThreadPool:
     def _run(self) -> None:
         while True:
             try:
-                call = self._queue.get(timeout=IDLE_TIMEOUT)
+                call = self._queue.get(timeout=self._idle_timeout or IDLE_TIMEOUT)
             except queue.Empty:
                 call = None
             if call is None:
@@ -86,5 +87,5 @@ class ThreadPool:
         with self._lock:
             spare = self._unfinished_calls < len(self._threads)
             if spare:
-                self._threads.discard(threading.current_thread())
+                self._threads.remove(threading.current_thread())
         return spare

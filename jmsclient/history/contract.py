@@ -219,6 +219,23 @@ class DocumentHistory(ABC):
         """
         return []
 
+    def triggers_with_decisions(self, triggers: Sequence[str]) -> list[str]:
+        """Find the triggers for which `decided` lists a message. A worker polls this for its idle triggers.
+
+        Args:
+            triggers: The names of the triggers.
+
+        Returns:
+            Some of those names.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        # Always name one trigger, because a store runs its periodic checks only when it is polled for a trigger.
+        if triggers and (self.decided(triggers[0], limit=1) or self.decided(limit=1)):
+            return [trigger for trigger in triggers if self.decided(trigger, limit=1)]
+        return []
+
     @abstractmethod
     def purge_expired(self) -> int:
         """Remove entries that are past their `history_ttl`. Parked messages never expire.

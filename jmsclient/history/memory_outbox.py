@@ -75,6 +75,9 @@ class MemoryOutbox(OutboxStore):
             queues, delayed = list(self._queues), list(self._delayed)
         return sorted({queue.trigger for queue in queues}.union(delayed))
 
+    def in_use(self, triggers: Collection[str]) -> list[str]:
+        return [trigger for trigger in self.triggers() if trigger in triggers]
+
     def destinations(self, trigger: str) -> list[str]:
         with self._lock:
             queues = list(self._queues.items())

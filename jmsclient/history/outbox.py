@@ -102,6 +102,10 @@ class OutboxStore(ABC):
     def destinations(self, trigger: str) -> list[str]:
         """List the destinations that have waiting messages. Cheap enough to poll."""
 
+    def in_use(self, triggers: Collection[str]) -> list[str]:
+        """Return the members of `triggers` that may have unsent messages of any kind. Cheap enough to poll, even for many."""
+        return list(triggers)
+
     def waiting(self, triggers: Collection[str]) -> list[str]:
         """Return the members of `triggers` that have waiting messages. Cheap enough to poll, even for many triggers."""
         return [trigger for trigger in triggers if self.destinations(trigger)]

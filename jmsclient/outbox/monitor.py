@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
+from collections.abc import Container
 from typing import Protocol
 
 from jmsclient.clock import Clock
@@ -114,13 +115,15 @@ class OutboxMonitor:
         try:
             self._prepare()
             triggers = dict.fromkeys(trigger for relay in relays for trigger in relay.triggers)
-            self.next_due = self._store.next_due(triggers)
-            waiting = set(self._store.waiting(triggers))
+            if len(triggers) > 1:  # most triggers of a large worker have no messages, and need no query of their own
+                triggers = dict.fromkeys(self._store.in_use(triggers))
+            self.next_due = self._store.next_due(triggers) if triggers else {}
+            waiting = set(self._store.waiting(triggers) if triggers else ())
             waiting.update(trigger for trigger, due in self.next_due.items() if due <= self._clock.wall())
-            for relay in relays:
+            for relay in relays if waiting else ():
                 if not waiting.isdisjoint(relay.triggers):
                     relay.wake()
-            self._count(relays)
+            self._count(relays, triggers)
         except HistoryUnavailableError as error:
             self.counted = ()
             if self._relays:
@@ -134,11 +137,12 @@ class OutboxMonitor:
             self._store.prepare()
             self._prepared = True
 
-    def _count(self, relays: tuple[WatchedRelay, ...]) -> None:
+    def _count(self, relays: tuple[WatchedRelay, ...], in_use: Container[str]) -> None:
         """Refresh the backlogs. Counting is slow with many destinations, so it is limited to 5 % of the elapsed time."""
         started = self._clock.monotonic()
         if started >= self._next_count_at or relays != self.counted:
             for relay in relays:
-                relay.backlog = [backlog for trigger in relay.triggers for backlog in self._store.backlog(trigger)]
+                triggers = [trigger for trigger in relay.triggers if trigger in in_use]
+                relay.backlog = [backlog for trigger in triggers for backlog in self._store.backlog(trigger)]
             self.counted = relays
             self._next_count_at = started + max(COUNT_INTERVAL, 20 * (self._clock.monotonic() - started))

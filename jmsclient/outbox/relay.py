@@ -1,4 +1,7 @@
-"""The thread that moves messages from an outbox to the broker: take a batch, send it, delete the confirmed messages."""
+"""Moves messages from an outbox to the broker: take a batch, send it, delete the confirmed messages.
+
+A relay has a thread and a session only while it has work. The relays of a worker borrow both from its `SendResources`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Mapping
-from typing import Self
+from typing import Literal, Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
@@ -16,6 +19,7 @@ from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory, new_token
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore
 from jmsclient.history.suggestions import outbox_command
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.outbox.monitor import OutboxMonitor
 from jmsclient.outbox.sender import BatchResult, BatchSender
 from jmsclient.outbox.spellings import SpellingOrder
@@ -52,6 +56,7 @@ class Relay:
         on_failed: Callable[[], None] = lambda: None,
         monitor: OutboxMonitor | None = None,
         database: DocumentHistory | None = None,
+        resources: SendResources | None = None,
     ) -> None:
         self.store = store
         self.trigger = trigger
@@ -68,10 +73,11 @@ class Relay:
         """The monitor that polls the store, which several relays may share (not for applications)."""
         self._database = database
         """The database that holds `store`, if known. Suggested commands name it."""
-        self._transport = transport
+        self._resources = resources or SendResources(transport, clock)
+        self._owns_resources = resources is None
         self._clock = clock
         self._on_failed = on_failed
-        self._sender = BatchSender(transport, clock)
+        self._sender = BatchSender(self._resources, clock)
         self._spellings = SpellingOrder(store)
         self._owner = new_token()
         self._unsettled: tuple[OutboxQueue, BatchResult] | None = None
@@ -86,7 +92,8 @@ class Relay:
         self._stop_at = math.inf
         self._in_round = False
         self._wakeup, self._pause_wakeup, self._ended = clock.wakeup(), clock.wakeup(), clock.wakeup()
-        self._thread = threading.Thread(target=self._run, name=f"jmsclient-{trigger or 'outbox'}-relay", daemon=True)
+        self._lock = threading.Lock()  # guards `_state`, so that no wakeup is lost while the relay returns its thread
+        self._state: Literal["new", "idle", "running", "ended"] = "new"
 
     @property
     def busy(self) -> bool:
@@ -109,17 +116,29 @@ class Relay:
         return longest_standstill(self._standstills.copy().values())
 
     def start(self) -> None:
-        """Start the relay's thread.
+        """Start sending.
 
         Raises:
             ConfigurationError: The outbox tables are missing and must not be created.
         """
+        if self._state != "new":
+            raise RuntimeError("a relay can be started only once; create another")
         self.monitor.add(self)
-        self._thread.start()
+        with self._lock:
+            self._state = "idle"
+        # A relay for one trigger waits until the monitor finds messages. A relay for all triggers starts at once, because it must
+        # first discover which triggers have messages.
+        if self.trigger is None or self._wakeup.wait(0):
+            self.wake()
 
     def wake(self) -> None:
         """Check for messages now instead of at the next poll, for example after a commit."""
-        self._wakeup.wake()
+        with self._lock:
+            if self._state != "idle":
+                self._wakeup.wake()
+                return
+            self._state = "running"
+        self._resources.run(self._run, f"jmsclient-{self.trigger or 'outbox'}-relay")
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Send the waiting messages and stop.
@@ -128,12 +147,13 @@ class Relay:
             timeout: Seconds to keep sending. Remaining messages, and those that are not yet due, stay in the outbox.
         """
         self._stop_at = min(self._stop_at, self._clock.monotonic() + timeout)
-        self._wakeup.wake()
+        self.wake()
         self._pause_wakeup.wake()
-        if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # extra time for the batch in progress
+        if self._state == "running" and self._ended.wait(timeout + 0.5):  # extra time for the batch in progress
             self._ended.wake()
-            self._thread.join()
         self.monitor.remove(self, max(0.0, self._stop_at - self._clock.monotonic()) + 0.5)
+        if self._owns_resources and self._state != "running":
+            self._resources.close()
 
     def fail(self, error: BaseException) -> None:
         """End the relay because of an unexpected error (not for applications)."""
@@ -159,17 +179,18 @@ class Relay:
 
     def _run(self) -> None:
         try:
-            self._loop()
+            if not self._loop():
+                return
         except BaseException as error:  # noqa: BLE001  # the relay's owner reports the error
             self.fail(error)
-        self._sender.close()
+        if self._owns_resources:
+            self._resources.sessions.close()  # `stop` may have given up waiting
+        with self._lock:
+            self._state = "ended"
         self._ended.wake()
 
-    def _loop(self) -> None:
-        # A relay for one trigger waits until the monitor finds messages. A relay for all triggers starts at once, because it must
-        # first discover which triggers have messages.
-        if self.trigger is not None:
-            self._wakeup.wait()
+    def _loop(self) -> bool:
+        """Send until the relay is idle or has ended. Return whether it has ended."""
         while (started := self._clock.monotonic()) < self._stop_at:
             stopping, sent_before = self._stop_at < math.inf, self.sent
             self._in_round = True
@@ -177,21 +198,26 @@ class Relay:
             self._in_round = False
             if stopping:
                 if not progressed:
-                    return
+                    break
             elif self in self.monitor.outages:
                 self._pause_wakeup.wait(RETRY_INTERVAL)
             elif self.sent - sent_before < FULL_ROUND_MESSAGES:
                 self._pause_wakeup.wait(max(0.0, started + MIN_ROUND_TIME - self._clock.monotonic()))
-                if not progressed:
-                    self._wakeup.wait(self._idle_time())
+                if not progressed and not self._wait_for_work():
+                    return False
+        return True
 
-    def _idle_time(self) -> float | None:
-        """Return the seconds that an idle relay waits for a wakeup from the monitor, or None to wait indefinitely."""
+    def _wait_for_work(self) -> bool:
+        """Wait for the next round if the relay must poll. Return False if it has become idle, until the next `wake`."""
         # Keep polling while a queue is delayed. Another relay may empty that queue, and this relay must then remove it from
         # `_delayed`.
-        if self._delayed:
-            return RETRY_INTERVAL
-        return DISCOVERY_INTERVAL if self.trigger is None else None
+        if self._delayed or self.trigger is None:
+            self._wakeup.wait(RETRY_INTERVAL if self._delayed else DISCOVERY_INTERVAL)
+            return True
+        with self._lock:
+            if not (was_woken := self._wakeup.wait(0)):
+                self._state = "idle"
+        return was_woken
 
     def _run_round(self) -> bool:
         """Release one batch of due messages, and send one batch from each queue. Return whether any message moved."""
@@ -238,7 +264,7 @@ class Relay:
     def _connected(self) -> bool:
         """Return whether the broker is connected. A disconnected relay must not take a lease that another relay could use."""
         try:
-            self._transport.ready(self._clock.monotonic())
+            self._resources.connections.any_connected(self._clock.monotonic())
         except JmsClientError:
             return False
         return True

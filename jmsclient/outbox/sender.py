@@ -9,12 +9,11 @@ from jmsclient.clock import Clock
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, SendError, describe_error
 from jmsclient.history.outbox import Row
-from jmsclient.jms.sending.send_errors import is_permanent
-from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.jms.sending.send_errors import is_backpressure, is_permanent
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.message import PlainContent
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
-from jmsclient.transport.contract import Sender, Transport
 
 MAX_BATCH_SECONDS = 1.0
 """The seconds after which a batch starts no further send, so that the batch ends within its lease."""
@@ -35,12 +34,12 @@ class BatchResult:
 
 
 class BatchSender:
-    """Sends batches of outbox messages on a dedicated session. Use it from one thread."""
+    """Sends batches of outbox messages on borrowed sessions. Use it from one thread at a time."""
 
-    def __init__(self, transport: Transport, clock: Clock) -> None:
-        self._transport = transport
+    def __init__(self, resources: SendResources, clock: Clock) -> None:
+        self._connections = resources.connections
+        self._sessions = resources.sessions
         self._clock = clock
-        self._senders: SenderCache | None = None
 
     def send(self, queue: str, rows: Sequence[Row]) -> BatchResult:
         """Send rows in order, and return the outcome.
@@ -61,33 +60,29 @@ class BatchSender:
                 break  # Stop here, so that the store can hold back the later messages that have the same key as a refused message.
         return result
 
-    def close(self) -> None:
-        """Close the session. The next send opens a new one."""
-        senders, self._senders = self._senders, None
-        if senders is not None:
-            senders.close()
-
     def _send_group(self, destination: str, rows: Sequence[Row], result: BatchResult, deadline: float) -> None:
-        sender = None
+        session = sender = None
         contents: list[PlainContent] = []
         try:
-            sender, now = self._sender(destination), self._clock.wall()
-            contents = [from_record(envelope, now) for _, _, envelope in rows]
-            if self._transport.capabilities.assigns_message_ids:
-                for content in contents:
-                    keep_identity(content)
-            sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
+            target, free_by = parse_destination(destination), self._clock.deadline(CAPACITY_TIMEOUT)
+            with self._sessions.lend(self, target, free_by, open_timeout=REQUEST_TIMEOUT) as session:
+                sender, now = session.senders.sender(target, REQUEST_TIMEOUT), self._clock.wall()
+                contents = [from_record(envelope, now) for _, _, envelope in rows]
+                if session.connection.capabilities.assigns_message_ids:
+                    for content in contents:
+                        keep_identity(content)
+                sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
             confirmed_ids = set(error.confirmed) if isinstance(error, SendError) else ()
             confirmed = {row[0] for row, content in zip(rows, contents, strict=False) if content.message_id in confirmed_ids}
             result.sent += confirmed
             unconfirmed = [row for row in rows if row[0] not in confirmed]
             if not is_permanent(error):
-                if not confirmed:
-                    self.close()  # the broker may have ended the session
+                if not confirmed and not is_backpressure(error):
+                    self._sessions.discard(self)  # the broker may have ended the session
                 raise
             # If the broker refused the login, raise that error instead of marking these messages as refused.
-            self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))
+            (self._connections if session is None else session.connection).ready(self._clock.deadline(REQUEST_TIMEOUT))
             if sender is None or len(unconfirmed) <= 1:
                 result.refused.update((row[0], describe_error(error)) for row in unconfirmed)
                 result.destinations.update((row[0], destination) for row in unconfirmed)
@@ -98,12 +93,6 @@ class BatchSender:
                 self._send_group(destination, unconfirmed[middle:], result, deadline)
         else:
             result.sent += [row[0] for row in rows]
-
-    def _sender(self, destination: str) -> Sender:
-        if self._senders is None:
-            session = self._transport.open_session(transacted=False, deadline=self._clock.deadline(REQUEST_TIMEOUT))
-            self._senders = SenderCache(session, self._clock, REQUEST_TIMEOUT)
-        return self._senders.sender(parse_destination(destination))
 
 
 def _by_destination(queue: str, rows: Sequence[Row]) -> dict[str, list[Row]]:

@@ -249,6 +249,13 @@ class Transport(ABC):
     """Whether the broker runs in this process. If so, state that is not stored, such as a pause, is lost when the process exits."""
     error_destination: Destination | None = Queue("DLQ")
     """The dead letter queue, unless a queue or trigger names another. None if clients cannot access it."""
+    max_sessions: int | None = None
+    """The number of sessions, each with one receiver, that safely fit on this connection. None if the broker sets no limit."""
+
+    @property
+    def session_count(self) -> int:
+        """The number of open sessions. Only a backend that sets `max_sessions` needs to count them."""
+        return 0
 
     @abstractmethod
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:

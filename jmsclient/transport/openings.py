@@ -31,6 +31,10 @@ class QueueUnavailableError(ResourceAllocationError):
     """The queue exists, but the cluster node that hosts it is down. A later attempt may succeed."""
 
 
+class SessionLimitError(ResourceAllocationError):
+    """The broker allows no further session on this connection."""
+
+
 def caused_disconnect(error: BaseException) -> bool:
     """Return whether the broker closed the connection because of the call that raised `error`."""
     return isinstance(error.__cause__, ConnectionLostError) and not isinstance(error, ConnectionLostError)

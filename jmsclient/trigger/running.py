@@ -22,17 +22,19 @@ from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.prefetch.buffer import GAUGE_NAMES
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
+from jmsclient.transport.openings import SessionLimitError
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
 from jmsclient.trigger.execution.destination_checks import check_destinations
 from jmsclient.trigger.execution.long_runs import source_lines
 from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
-from jmsclient.trigger.lane import Lane
+from jmsclient.trigger.lane import OPEN_TIMEOUT, Lane
 from jmsclient.trigger.lane_pool import LanePool
 from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
@@ -124,8 +126,11 @@ class RunningTrigger:
         default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN,
         state: TriggerState = "enabled",
         urls: FailoverUrls | None = None,
+        resources: SendResources | None = None,
     ) -> RunningTrigger:
         """Open the trigger's receivers and start its pipelines. Errors of the transport propagate.
+
+        The trigger shares `resources`, if given, with the worker's other triggers.
 
         Raises:
             ConfigurationError: Failed messages are to be dead-lettered, but there is no destination for them (TR-45).
@@ -149,7 +154,15 @@ class RunningTrigger:
                 f"but this broker has no error destination of its own; "
                 "set error_destination="
             )
-        publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings, declaration.ordered)
+        shared = resources or SendResources(transport, clock)
+        publisher = Publisher(
+            shared,
+            clock,
+            declaration.name,
+            declaration.destination_settings,
+            ordered=declaration.ordered,
+            owns_resources=resources is None,
+        )
 
         lanes = lane_declarations(declaration)
         resume_states: dict[int, object] = {}  # by lane number, so that a reopened lane keeps its position in a stream
@@ -158,9 +171,18 @@ class RunningTrigger:
             return declaration.transacted and declaration.concurrency > 1 and transport.capabilities.commit_takes_delivered
 
         def open_lane(number: int, counters: Counters, lane_group: LaneGroup) -> Lane:
+            while True:
+                try:
+                    with shared.connections.reserve(clock.deadline(OPEN_TIMEOUT)) as connection:
+                        return open_lane_on(connection, number, counters, lane_group)
+                except SessionLimitError as error:
+                    if not shared.sessions.make_room(error):
+                        raise
+
+        def open_lane_on(connection: Transport, number: int, counters: Counters, lane_group: LaneGroup) -> Lane:
             lane = Lane(
                 lanes[number],
-                transport,
+                connection,
                 publisher,
                 counters=counters,
                 worker=worker,

@@ -15,7 +15,7 @@ from contextlib import suppress
 from jmsclient.clock import Clock
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import ConnectionLostError, RequestTimeoutError
+from jmsclient.errors import ConfigurationError, ConnectionLostError, RequestTimeoutError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.failover import FailoverUrls
@@ -32,7 +32,7 @@ class StoppedEarly(Exception):  # noqa: N818  # signals a normal stop, so the na
 
 
 class Connector:
-    """Opens the broker connection for one start of a worker. `timeout` is the limit in seconds for each attempt.
+    """Opens the broker connections for one start of a worker. `timeout` is the limit in seconds for each attempt.
 
     `stop` is safe from any thread or signal handler.
     """
@@ -56,6 +56,15 @@ class Connector:
         """Try each broker URL once, on the calling thread. Raises the last connection error."""
         deadline = self._clock.deadline(self._timeout)
         return open_transport(self._urls, self._listener, deadline=deadline, timeout=self._timeout)
+
+    def connect_another(self) -> Transport:
+        """Open an additional connection, as `connect_once` does. Raises ConfigurationError if the worker has a client id."""
+        if (client_id := self._urls.client_id) is not None:
+            raise ConfigurationError(
+                f"only one can have client_id={client_id!r}; remove client_id, run fewer triggers in this worker, or raise the "
+                "broker's limit (session_max_per_connection on RabbitMQ)"
+            )
+        return self.connect_once()
 
     def connect_with_retries(self, on_unavailable: Callable[[], None]) -> Transport:
         """Retry until the connection succeeds. Errors that a retry cannot fix, such as a wrong password, are raised at once.

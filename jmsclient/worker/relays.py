@@ -6,22 +6,29 @@ from collections.abc import Callable
 
 from jmsclient.clock import Clock
 from jmsclient.history.contract import DocumentHistory
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.outbox.relay import Relay
-from jmsclient.transport.contract import Transport
 
 
 class Relays(dict[str, Relay]):
     """The running outbox relays by trigger name. Relays that use the same store share one `monitor`."""
 
     def start(
-        self, database: DocumentHistory, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]
+        self, database: DocumentHistory, trigger: str, resources: SendResources, clock: Clock, on_failed: Callable[[], None]
     ) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
         store = database.outbox
         assert store is not None
         monitor = next((other.monitor for other in self.values() if other.store is store), None)
         relay = self[trigger] = Relay(
-            store, transport, trigger, clock=clock, on_failed=on_failed, monitor=monitor, database=database
+            store,
+            resources.connections,
+            trigger,
+            clock=clock,
+            on_failed=on_failed,
+            monitor=monitor,
+            database=database,
+            resources=resources,
         )
         relay.start()
         return relay

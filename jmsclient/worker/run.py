@@ -29,10 +29,12 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import APPLICATION
 from jmsclient.history.owner import this_process
 from jmsclient.history.registry import open_history
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
 from jmsclient.settings import LayeredSettings
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
+from jmsclient.transport.pool import ConnectionPool
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.middleware import Middleware, checked_middleware
@@ -44,6 +46,7 @@ from jmsclient.worker.config import WorkerConfig
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
 from jmsclient.worker.control import handle_request
 from jmsclient.worker.control_socket import ControlSocket
+from jmsclient.worker.decision_watch import DecisionWatch, watch_decisions
 from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.loops import WorkerLoops
@@ -94,7 +97,7 @@ class WorkerRun:
         self.triggers = Triggers()
         self.relays = Relays()
         self.transport: Transport | None = None
-        """The broker connection. None until the broker is reached, and after the stop."""
+        """The broker connections, as one transport. None until the broker is reached, and after the stop."""
         self.connection_error: ConnectionLostError | None = None
         """Set when the connection is permanently lost."""
         self._config = config
@@ -114,6 +117,8 @@ class WorkerRun:
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
         self._urls: FailoverUrls | None = None
         self._connector: Connector | None = None
+        self._resources: SendResources | None = None
+        self._decision_watches: list[DecisionWatch] = []
         self._journal: SharedJournal | None = None
         self._lifespan: AbstractContextManager[Any] | None = None
         self._control: ControlSocket | None = None
@@ -176,6 +181,7 @@ class WorkerRun:
         config = self._config
         declarations = self._declarations()
         self.transport = self._connect()
+        self._resources = SendResources(self.transport, self._clock)
         loop, context = self._enter_lifespan()
         declarations = self._loops.assign(declarations, loop, context)
         for history in {
@@ -201,8 +207,9 @@ class WorkerRun:
         if settings["control"] is not None:
             self._control = ControlSocket(settings["control"], partial(handle_request, self))
             self._control.start()
-        if self._clock is SYSTEM_CLOCK:  # heartbeats need real time, which a test's clock does not follow
+        if self._clock is SYSTEM_CLOCK:  # these threads need real time, which a test's clock does not follow
             self._heartbeat = Heartbeat(self, config.options.heartbeat_interval, config.on_request)
+            self._decision_watches = watch_decisions(list(self.triggers.values()))
 
     def _start_cancelled(self) -> bool:
         return self._blocking and self.stopping
@@ -253,7 +260,8 @@ class WorkerRun:
         self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
         if self.stopping:  # the stop was requested before the connector existed
             raise StoppedEarly
-        return self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
+        first = self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
+        return ConnectionPool(first, self._clock, self._connector.connect_another)
 
     def _enter_lifespan(self) -> tuple[ApplicationLoop | None, ApplicationContext]:
         """Enter the lifespan. Return the application's event loop, if there is one, and its context variables."""
@@ -311,11 +319,12 @@ class WorkerRun:
             default_read_ahead=self._config.options.default_read_ahead,
             state=self._config.initial_states.get(declaration.name, "enabled"),
             urls=self._urls,
+            resources=self._resources,
         )
 
     def _start_relay(self, database: DocumentHistory, trigger: str) -> Relay:
-        assert self.transport is not None
-        return self.relays.start(database, trigger, self.transport, self._clock, self._wakeup.wake)
+        assert self._resources is not None
+        return self.relays.start(database, trigger, self._resources, self._clock, self._wakeup.wake)
 
     # -- running ----------------------------------------------------------------------------------------------------
 
@@ -389,6 +398,8 @@ class WorkerRun:
         # If this wait is interrupted, the next call of `_close` closes the remaining resources.
         reports = tuple(trigger.join() for trigger in triggers)
         self._watchdog.stop()
+        while self._decision_watches:
+            self._decision_watches.pop().stop()
         self._loops.stop()
         heartbeat, self._heartbeat = self._heartbeat, None
         if heartbeat is not None:
@@ -407,6 +418,9 @@ class WorkerRun:
             transport, self.transport = self.transport, None
             if transport is not None:
                 closing.callback(transport.close, self._clock.monotonic() + CLOSE_TIMEOUT)
+            resources, self._resources = self._resources, None
+            if resources is not None:
+                closing.callback(resources.close)
             lifespan, self._lifespan = self._lifespan, None
             if lifespan is not None:
                 closing.callback(lifespan.__exit__, None, None, None)

@@ -40,14 +40,12 @@ def gauge(worker, name):
 
 def test_idle_relays_share_one_polling_thread(url, receive, monkeypatch):
     with open_history("memory:") as history:
-        worker, polling_threads, destinations = Worker(url, history=history), [], history.outbox.destinations
-        monkeypatch.setattr(
-            history.outbox, "destinations", lambda trigger: polling_threads.append(threading.get_ident()) or destinations(trigger)
-        )
+        worker, polling_threads, in_use = Worker(url, history=history), [], history.outbox.in_use
+        monkeypatch.setattr(history.outbox, "in_use", lambda names: polling_threads.append(threading.get_ident()) or in_use(names))
         for name in "abc":
             worker.trigger(name, name=name, outbox=True)(lambda: None)
         with worker:
-            wait_until(lambda: len(polling_threads) > 30)
+            wait_until(lambda: len(polling_threads) > 10)
             assert len(set(polling_threads)) == 1
             record = to_record(Queue("out"), new_content(Queue("out"), "left by a dead worker", {}), None)
             history.exchange([Complete(trigger="b", id="1", token="dead", outgoing=[record])])

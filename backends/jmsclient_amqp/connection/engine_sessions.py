@@ -15,11 +15,13 @@ from typing import Any, Final
 
 from jmsclient_amqp.connection.io_loop import IoLoop
 from jmsclient_amqp.engine.connection import Engine
-from jmsclient_amqp.engine.errors import RESOURCE_LIMIT_EXCEEDED, Condition, EngineError
+from jmsclient_amqp.engine.errors import RESOURCE_LIMIT_EXCEEDED, Condition, NoChannelError
 from jmsclient_amqp.engine.session import Session
 
 ECHO_TIMEOUT: Final = 1.0
 """The seconds to wait for the response to a flow frame with echo, before continuing without it."""
+SPARE_CHANNELS: Final = 4
+"""The channels to leave free for round trips, management requests, queue checks and temporary destinations."""
 Callback = Callable[[], None]
 
 
@@ -41,14 +43,20 @@ class EngineSessions:
         """Whether all owners share one session, because the broker allows only one per connection."""
         return self.single_session or self._engine.max_sessions == 1
 
+    def capacity(self, *, session_per_receiver: bool) -> int | None:
+        """Return the value of `Transport.max_sessions`. Any thread may call this after the handshake."""
+        if self.shared or self._engine.max_sessions > 0xFFFF:
+            return None
+        return max(1, (self._engine.max_sessions - SPARE_CHANNELS) // (2 if session_per_receiver else 1))
+
     def begin(self, owner: Any) -> Session:
-        """Return a session whose events go to `owner`. Raises EngineError if the broker's session limit is reached."""
+        """Return a session whose events go to `owner`. Raises NoChannelError if the broker's session limit is reached."""
         if self.shared:
             self._owners[owner] = None
             return self._ensure_shared_session()
         limit = self._engine.max_sessions - 1  # one channel is reserved for `after_round_trip`
         if self._engine.session_count >= limit:
-            raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {limit} sessions per connection"))
+            raise NoChannelError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {limit} sessions per connection"))
         session = self._engine.session()
         session.owner = owner
         return session

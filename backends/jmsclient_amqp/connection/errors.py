@@ -19,8 +19,8 @@ from jmsclient.errors import (
     ResourceAllocationError,
     UnsupportedFeatureError,
 )
-from jmsclient.transport.openings import ClientIdInUseError, OpeningLostError, QueueUnavailableError
-from jmsclient_amqp.engine.errors import MESSAGE_SIZE_EXCEEDED, Condition, EngineError
+from jmsclient.transport.openings import ClientIdInUseError, OpeningLostError, QueueUnavailableError, SessionLimitError
+from jmsclient_amqp.engine.errors import MESSAGE_SIZE_EXCEEDED, Condition, EngineError, NoChannelError
 
 _FORBIDDEN = ("amqp:unauthorized-access", "amqp:not-allowed")
 _PERMISSION_ADVICE = "check this user's permissions on the broker"
@@ -103,7 +103,7 @@ def attach_interrupted(subject: str, condition: Condition, cause: JmsClientError
 
 def limit_reached(subject: str, error: EngineError) -> ResourceAllocationError:
     """Return the error for reaching the broker's limit on links or sessions."""
-    return ResourceAllocationError(
+    return (SessionLimitError if isinstance(error, NoChannelError) else ResourceAllocationError)(
         f"{subject} cannot be opened: {error.condition.description}; "
         "close unused sessions, consumers or producers, or open another connection"
     )

@@ -42,5 +42,9 @@ class EngineError(Exception):
         self.condition = condition
 
 
+class NoChannelError(EngineError):
+    """No session can begin, because the peer's channel-max is reached."""
+
+
 class SessionError(EngineError):
     """A protocol violation by the peer within one session. The engine catches this error and ends that session."""

@@ -27,21 +27,33 @@ class RedisOutbox(OutboxStore):
     """An `OutboxStore` in Redis.
 
     `evaluate(script, key, *arguments)` runs a script on the key's server, and `scan(pattern)` lists keys on all servers.
+    `existing(keys)` returns those of the keys that exist.
     """
 
     supports_delays = True
 
-    def __init__(self, namespace: str, evaluate: Callable[..., Any], scan: Callable[[str], Iterable[bytes]]) -> None:
+    def __init__(
+        self,
+        namespace: str,
+        evaluate: Callable[..., Any],
+        scan: Callable[[str], Iterable[bytes]],
+        existing: Callable[[Collection[str]], list[str]],
+    ) -> None:
         self._namespace = namespace
         self._prefix = f"{PREFIX}:outbox:{{{escaped(namespace)}:"
         self._evaluate = evaluate
         self._scan = scan
+        self._existing = existing
 
     def other_namespaces(self) -> list[str]:
         return sorted(self._triggers_by_namespace(f"{PREFIX}:outbox:{{").keys() - {self._namespace})
 
     def triggers(self) -> list[str]:
         return sorted(self._triggers_by_namespace(self._prefix).get(self._namespace, ()))
+
+    def in_use(self, triggers: Collection[str]) -> list[str]:
+        owners = {self._key(trigger) + suffix: trigger for trigger in triggers for suffix in ("", ":delayed")}
+        return list(dict.fromkeys(owners[key] for key in self._existing(owners)))
 
     def destinations(self, trigger: str) -> list[str]:
         return [backlog.destination for backlog in self.backlog(trigger) if backlog.waiting]
@@ -105,8 +117,10 @@ class RedisOutbox(OutboxStore):
         return namespaces_of(key for key in self._scan(prefix + "*") if key.endswith((b"}", b"}:delayed")))
 
     def _run(self, operation: str, queue: OutboxQueue, *arguments: object) -> Any:
-        key = f"{self._prefix}{escaped(queue.trigger)}}}"
-        return self._evaluate(_SCRIPT, key, operation, escaped(queue.destination), *arguments)
+        return self._evaluate(_SCRIPT, self._key(queue.trigger), operation, escaped(queue.destination), *arguments)
+
+    def _key(self, trigger: str) -> str:
+        return f"{self._prefix}{escaped(trigger)}}}"
 
 
 def _row(record: bytes, position: bytes) -> Row:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -118,7 +118,7 @@ class RedisHistory(DocumentHistory):
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
         self._compaction = CompactionGate(self.notices, display_name, enabled=compact)
         self._growth = GrowthCheck(self._connections, self._keys, RedisNoticeBoard("", self._evaluate), display_name)
-        self.outbox = RedisOutbox(namespace, self._evaluate, self._scan)
+        self.outbox = RedisOutbox(namespace, self._evaluate, self._scan, self._existing)
 
     @classmethod
     def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: float = OPERATION_TIMEOUT) -> RedisHistory:
@@ -218,6 +218,10 @@ class RedisHistory(DocumentHistory):
         with suppress(HistoryUnavailableError):  # a full server refuses notices, but its decisions must still be applied
             self._call(self._growth.check)
         return sorted(parked, key=lambda message: -message.age)[:limit]
+
+    def triggers_with_decisions(self, triggers: Sequence[str]) -> list[str]:
+        # Query each trigger, because each has its own index and loss mark.
+        return [trigger for trigger in triggers if self.decided(trigger, limit=1)]
 
     def purge_expired(self) -> int:
         """Return 0, because Redis expires entries itself."""
@@ -437,6 +441,21 @@ class RedisHistory(DocumentHistory):
 
     def _evaluate(self, script: str, key: str, *arguments: str | int) -> Any:
         return self._checked(self._query(key, [("EVAL", script, 1, key, *arguments)])[0])
+
+    def _existing(self, keys: Collection[str]) -> list[str]:
+        """Return those of the keys that exist, with one or two round trips per server."""
+        by_server: dict[Any, list[str]] = {}
+        if self._servers.is_cluster:  # one command cannot name keys of several slots
+            for key in keys:
+                by_server.setdefault(self._call(partial(self._servers.pool, key)), []).append(key)
+        elif keys and self._checked(self._query(next(iter(keys)), [("EXISTS", *keys)])[0]):
+            by_server[None] = list(keys)
+        return [
+            key
+            for group in by_server.values()
+            for key, count in zip(group, self._query(group[0], [("EXISTS", key) for key in group]), strict=True)
+            if self._checked(count)
+        ]
 
     def _checked(self, response: Any) -> Any:
         """Return the response, or raise HistoryUnavailableError if it is an error."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Generic, TypeVar
 
 from jmsclient.clock import Clock
@@ -23,6 +24,12 @@ class LruSenders(Generic[S]):
 
     def __init__(self) -> None:
         self._by_route: OrderedDict[str, S] = OrderedDict()  # ordered from the least to the most recently used
+
+    def __len__(self) -> int:
+        return len(self._by_route)
+
+    def __contains__(self, destination: Destination) -> bool:
+        return destination.route in self._by_route
 
     def get(self, destination: Destination, open_sender: Callable[[Destination, S | None], S]) -> S:
         """Return the destination's sender, and call `open_sender` if none is cached.
@@ -52,12 +59,21 @@ class SenderCache:
         self._timeout = timeout
         self._senders = LruSenders[Sender]()
 
-    def sender(self, destination: Destination) -> Sender:
-        """Return the destination's sender, which stays open at least until the next call."""
-        return self._senders.get(destination, self._open_sender)
+    @property
+    def is_full(self) -> bool:
+        """Whether a sender for another destination would replace an open one."""
+        return len(self._senders) >= MAX_SENDERS
 
-    def _open_sender(self, destination: Destination, evicted: Sender | None) -> Sender:
-        deadline = self._clock.deadline(self._timeout)
+    def has_sender(self, destination: Destination) -> bool:
+        """Return whether the destination's sender is open."""
+        return destination in self._senders
+
+    def sender(self, destination: Destination, timeout: float | None = None) -> Sender:
+        """Return the destination's sender, which stays open at least until the next call. `timeout` limits opening it."""
+        return self._senders.get(destination, partial(self._open_sender, timeout=timeout))
+
+    def _open_sender(self, destination: Destination, evicted: Sender | None, timeout: float | None = None) -> Sender:
+        deadline = self._clock.deadline(timeout or self._timeout)
         if evicted is not None:
             with suppress(JmsClientError):
                 evicted.close(deadline)

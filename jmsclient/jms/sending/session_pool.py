@@ -1,4 +1,4 @@
-"""The pool of sending sessions behind `Connection.send` and a trigger's publisher."""
+"""The pool of sending sessions behind `Connection.send`."""
 
 from __future__ import annotations
 

@@ -342,7 +342,7 @@ class ReconnectingTransport(Transport):
             is_reconnect = self._thread is not None
             self.present, self._current_listener, self._thread = transport, listener, None
             self.peer, self.capabilities, self.in_process = transport.peer, transport.capabilities, transport.in_process
-            self.error_destination = transport.error_destination
+            self.error_destination, self.max_sessions = transport.error_destination, transport.max_sessions
             closers = list(chain.from_iterable(map(ReopenedSession.install, reopened)))
         if is_reconnect:
             self._log_reconnect()
@@ -360,6 +360,10 @@ class ReconnectingTransport(Transport):
             emit("connection", "close_failed", f"{self._urls}: {error}", level=logging.DEBUG)
 
     # -- Transport interface ----------------------------------------------------------------------------------------
+
+    @property
+    def session_count(self) -> int:
+        return len(self._sessions)
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:
         session = ReconnectingSession(self, transacted=transacted)

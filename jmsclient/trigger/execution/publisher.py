@@ -1,40 +1,32 @@
 """Sends a trigger's outgoing messages and dead letters. Thread-safe.
 
-Handlers' messages go through one `SendQueue`. Each of its threads, and each lane's dead letter thread, borrows a pooled session for
-one send. A transacted handler's messages use its transaction's session instead.
+Handlers' messages go through one `SendQueue`. Each of its threads, and each lane's dead letter thread, borrows one of the worker's
+sessions for one send. A transacted handler's messages use its transaction's session instead.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from functools import partial
 from itertools import groupby
 from typing import Any
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, display_name
-from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
+from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import MessageIds, build_content
 from jmsclient.jms.sending.send_errors import is_outage, is_permanent
+from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.sender_cache import SenderCache
-from jmsclient.jms.sending.session_pool import SessionPool
+from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
-from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
+from jmsclient.transport.contract import NotAQueueError
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import (
-    ATTEMPT_TIMEOUT,
-    FIRST_RETRY_DELAY,
-    MAX_RETRY_DELAY,
-    SEND_TIMEOUT,
-    SendMode,
-    SendQueue,
-)
+from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
@@ -42,60 +34,31 @@ from jmsclient.trigger.state.publication import OutgoingMessage, Publication, Pu
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-class PooledSession:
-    """A transport session and its senders, for use by one thread at a time."""
-
-    def __init__(self, session: TransportSession, clock: Clock) -> None:
-        self.senders = SenderCache(session, clock, SEND_TIMEOUT)
-        self._session = session
-        self._uncommitted = False
-        self._clock = clock
-
-    def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
-        """Send the messages and commit them on this transacted session.
-
-        Raises the errors of `Sender.send`. After a SendError, the messages are either all unsent or all in doubt.
-        """
-        ids = [str(content.message_id) for content in contents]
-        self._roll_back()  # retry the previous rollback if it failed
-        self._uncommitted = True
-        try:
-            self.senders.send(destination, contents, deadline)
-        except JmsClientError as error:
-            with suppress(JmsClientError):
-                self._roll_back()
-            if isinstance(error, SendError):
-                raise SendError(error.args[0], unsent=ids) from error.__cause__
-            raise
-        self._uncommitted = False
-        try:
-            self._session.commit(self._clock.deadline(SEND_TIMEOUT))
-        except (TransactionRolledBackError, ConnectionLostError) as error:
-            raise SendError(f"{display_name(destination)}: {error}", unsent=ids) from error
-        except JmsClientError as error:
-            raise SendError(f"{display_name(destination)}: {error}", in_doubt=ids) from error
-
-    def _roll_back(self) -> None:
-        if self._uncommitted:
-            self._session.rollback(redelivery_delay=0.0, deadline=self._clock.deadline(SEND_TIMEOUT))
-            self._uncommitted = False
-
-
 class Publisher:
-    """Sends one trigger's messages through a pool of transport sessions. `ordered` is whether a call's sends must stay in order."""
+    """Sends one trigger's messages. `ordered` is whether a call's sends must stay in order.
+
+    If `owns_resources`, no other trigger uses `resources`, and the publisher closes them.
+    """
 
     def __init__(
-        self, transport: Transport, clock: Clock, trigger: str, settings: DestinationSettings, ordered: bool = True
+        self,
+        resources: SendResources,
+        clock: Clock,
+        trigger: str,
+        settings: DestinationSettings,
+        *,
+        ordered: bool,
+        owns_resources: bool,
     ) -> None:
         self._settings = settings
-        self.queue = SendQueue(trigger, clock, self._send, self._mode)
+        self.queue = SendQueue(trigger, clock, resources, self._send, self._mode)
         self.watch = SendWatch(trigger, clock)
         self._ordered = ordered
-        self._transport = transport
+        self._resources = resources
+        self._owns_resources = owns_resources
+        self._transport = resources.connections
         self._clock = clock
         self._ids = MessageIds()
-        self._sender_caches: deque[SenderCache] = deque()
-        self._pools = {transacted: SessionPool[PooledSession]() for transacted in (False, True)}
 
     def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
         """Copy a handler's message and give it an id and headers. Raises MessageFormatError."""
@@ -232,12 +195,11 @@ class Publisher:
         self._send(destination, [content], deadline)
 
     def close(self) -> None:
-        """Close the send queue and all sessions. Idempotent."""
+        """Close the send queue, and end the sends in progress. Idempotent."""
         self.queue.close()
-        while self._sender_caches:
-            self._sender_caches.pop().close()
-        for pool in self._pools.values():
-            pool.clear()
+        self._resources.sessions.discard(self)
+        if self._owns_resources:
+            self._resources.close()
 
     def _mode(self) -> SendMode:
         capabilities = self._transport.capabilities
@@ -248,19 +210,10 @@ class Publisher:
     def _send(
         self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
     ) -> None:
-        self._transport.ready(deadline)  # fail at `deadline` during an outage, because opening a session would wait longer
-
-        def send(session: PooledSession) -> None:
-            with self.watch.attempt(destination.address):
-                (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
-
-        self._pools[atomic].send(partial(self._open_session, transacted=atomic), destination, send)
-
-    def _open_session(self, *, transacted: bool) -> PooledSession:
-        transport_session = self._transport.open_session(transacted=transacted, deadline=self._clock.deadline(SEND_TIMEOUT))
-        session = PooledSession(transport_session, self._clock)
-        self._sender_caches.append(session.senders)
-        return session
+        self._transport.any_connected(deadline)  # the transport reports an outage, so it does not count as a stalled destination
+        sessions = self._resources.sessions
+        with self.watch.attempt(destination.address), sessions.lend(self, destination, deadline, transacted=atomic) as session:
+            (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
 
 
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:

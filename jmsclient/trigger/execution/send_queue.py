@@ -1,9 +1,9 @@
 """Sends the outgoing messages of many handler calls together, and retries those that are known to be unsent. Thread-safe.
 
 A `Publication` holds the messages of one call. Each destination has a backlog and at most one batch in flight, which preserves the
-order. A few threads share the backlogs. `SendMode` keeps the messages of one call in order even if the broker refuses one message
-and accepts the next. The queue needs no size limit, because a call counts against the trigger's concurrency limit until its
-publication is done.
+order. A few of the worker's threads share the backlogs. `SendMode` keeps the messages of one call in order even if the broker
+refuses one message and accepts the next. The queue needs no size limit, because a call counts against the trigger's concurrency
+limit until its publication is done.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from jmsclient.clock import Clock, SystemWakeup, Wakeup
+from jmsclient.clock import Clock, Wakeup
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
+from jmsclient.jms.sending.send_resources import SendResources
+from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
-from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
-"""The maximum number of concurrent sends, each on its own session. One thread is reserved for first attempts."""
+"""The maximum number of a trigger's concurrent sends, each on its own session. One thread is reserved for first attempts."""
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one send attempt waits for credit or a connection before it frees its thread for other destinations."""
-SEND_TIMEOUT = 30.0
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.02, 1.0
 REFUSAL_TIMEOUT = 60.0
 """Seconds for which a message is retried if the broker's refusal does not indicate whether it is temporary."""
@@ -75,15 +75,17 @@ class SendQueue:
     `mode` is called before each attempt, because a failover may change the broker product.
     """
 
-    def __init__(self, trigger: str, clock: Clock, send: SendBatch, mode: Callable[[], SendMode]) -> None:
+    def __init__(self, trigger: str, clock: Clock, resources: SendResources, send: SendBatch, mode: Callable[[], SendMode]) -> None:
         self._trigger = trigger
         self._clock = clock
+        self._resources = resources
         self._send = send
         self._mode = mode
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
         self._backlogs: dict[str, SendBacklog] = {}
-        self._threads: list[threading.Thread] = []
-        self._idle: list[Wakeup] = []
+        self._thread_count = 0
+        self._timers: list[Wakeup] = []
+        """The wakeups of the threads that wait for the time of a retry."""
         self._closed = False
 
     def submit(self, publications: Sequence[Publication], on_done: Callable[[Publication], None]) -> None:
@@ -128,51 +130,33 @@ class SendQueue:
             remaining = tuple(
                 publication for backlog in self._backlogs.values() for publication in (*backlog.sending, *backlog.waiting)
             )
-            idle, self._idle = self._idle, []
-        for wakeup in idle:
-            wakeup.wake()
+            timers, self._timers = self._timers, []
+        for timer in timers:
+            timer.wake()
         self.withdraw(remaining, force=True)
-        if not remaining:
-            for thread in self._threads:
-                thread.join(ATTEMPT_TIMEOUT)
 
     def _run(self) -> None:
-        # The idle timeout uses real time, so that a test's clock does not count idle threads as waiters.
-        timer, idle_wakeup = self._clock.wakeup(), SystemWakeup()
-        wakeup = timer
+        """Send until no backlog is left for this thread, and then return the thread to the worker."""
+        timer = None
         while True:
             mode = self._mode()
             with self._lock:
-                if self._closed:
+                if timer in self._timers:
+                    self._timers.remove(timer)
+                backlog = None if self._closed else self._next_backlog()
+                if backlog is None:
+                    self._thread_count -= 1
                     return
-                if wakeup in self._idle:
-                    self._idle.remove(wakeup)
-                backlog = self._next_backlog()
-                delay = None if backlog is None else self._clock.remaining(backlog.retry_at)
-                if backlog is None or delay:
-                    backlog, wakeup = None, timer if delay else idle_wakeup
-                    self._idle.append(wakeup)
+                if delay := self._clock.remaining(backlog.retry_at):
+                    self._timers.append(timer := self._clock.wakeup())
                 else:
+                    timer = None
                     _begin_attempt(backlog, mode)
                     self._wake()
-            if backlog is not None:
+            if timer is None:
                 self._attempt(backlog, mode)
-            elif delay:
+            else:
                 timer.wait(delay)
-            elif not idle_wakeup.wait(IDLE_TIMEOUT) and self._retire(idle_wakeup):
-                return
-
-    def _retire(self, wakeup: Wakeup) -> bool:
-        """Remove the current thread from the queue's sender threads, unless it has just been woken.
-
-        Return whether it was removed.
-        """
-        with self._lock:
-            if wakeup not in self._idle:
-                return False
-            self._idle.remove(wakeup)
-            self._threads.remove(threading.current_thread())
-        return True
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for publication in backlog.sending for message in publication.attempted]
@@ -214,12 +198,11 @@ class SendQueue:
     def _wake(self) -> None:
         if self._closed or self._next_backlog() is None:
             return
-        if self._idle:
-            self._idle.pop().wake()
-        elif len(self._threads) < min(MAX_THREADS, len(self._backlogs)):
-            name = f"jmsclient-{self._trigger}-publisher-{len(self._threads) + 1}"
-            self._threads.append(threading.Thread(target=self._run, name=name, daemon=True))
-            self._threads[-1].start()
+        if self._timers:
+            self._timers.pop().wake()
+        elif self._thread_count < min(MAX_THREADS, len(self._backlogs)):
+            self._thread_count += 1
+            self._resources.run(self._run, f"jmsclient-{self._trigger}-publisher-{self._thread_count}")
 
     def _enqueue(self, publication: Publication) -> None:
         if not publication.parts:

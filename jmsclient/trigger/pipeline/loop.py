@@ -181,6 +181,14 @@ class Pipeline:
         """Poll for decided copies at once."""
         self.post(self._parts.decided.poll_now)
 
+    def report_decided(self, *, found: bool) -> None:
+        """Report whether the history has decided copies. Repeat this regularly, because an idle loop then stops its own polls."""
+        was_watched, self._parts.decided.is_watched = self._parts.decided.is_watched, True
+        if found:
+            self.poll_decided()
+        elif not was_watched:
+            self._parts.waker.wake()  # so that the loop drops its timer
+
     def post(self, request: Callable[[], None]) -> None:
         """Have the next iteration call `request` under the pipeline lock. Does not block."""
         self._requests.append(request)

@@ -50,6 +50,8 @@ class DecidedCopies(Receiver):
         self._pending: set[Key] = set()
         """The keys of the parked copies that have a decision and are not completed yet, whichever worker processes them."""
         self._blocked = False
+        self.is_watched = False
+        """Whether another thread checks the history regularly, so that an idle lane needs no timer. Any thread may set it."""
 
     def __bool__(self) -> bool:
         """Return whether a decided copy is waiting for a handler, and is not known to be blocked by an earlier message."""
@@ -92,6 +94,8 @@ class DecidedCopies(Receiver):
         self._poll_at = 0.0
 
     def deadlines(self) -> list[float]:
+        if self.is_watched and not self._pending:
+            return []
         return [] if self._history is None or self._in_flight.stopping else [self._poll_at]
 
     def take(self, limit: int, may_run: Callable[[Arrival], bool] | None = None) -> list[Arrival]:

@@ -6,8 +6,9 @@ import time
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Worker, events
+from jmsclient.jms.sending import shared_sessions
 from jmsclient.trigger import lane_pool
-from jmsclient.trigger.execution import send_queue, threads
+from jmsclient.trigger.execution import threads
 from jmsclient_jvm import executor, session_supply
 from jmsclient_jvm.receivers import pooled
 from tests.jvm.ibm_mq.fixtures import URL, put
@@ -161,7 +162,7 @@ def test_unused_sending_session_is_closed_at_session_limit(manager, monkeypatch,
 
 @pytest.fixture
 def short_idle_timeouts(monkeypatch):
-    for module in (pooled, executor, lane_pool, threads, send_queue):
+    for module in (pooled, executor, lane_pool, threads, shared_sessions):
         monkeypatch.setattr(module, "IDLE_TIMEOUT", 0.2)
 
 

@@ -1,0 +1,55 @@
+"""Polls a history for decided parked messages on behalf of all its triggers, so that idle pipelines need not wake up for that.
+
+Rules: TR-34, TR-86.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Sequence
+
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.history.contract import DocumentHistory
+from jmsclient.trigger.pipeline import parked
+from jmsclient.trigger.running import RunningTrigger
+
+STOP_TIMEOUT = 1.0
+
+
+class DecisionWatch:
+    """Polls for the triggers of one history on a background thread, from construction until `stop`."""
+
+    def __init__(self, history: DocumentHistory, triggers: Sequence[RunningTrigger]) -> None:
+        self._history = history
+        self._triggers = triggers
+        self._stopped = SYSTEM_CLOCK.wakeup()
+        self._thread = threading.Thread(target=self._run, name="jmsclient-decision-watch", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop polling. Waits at most `STOP_TIMEOUT` for an unresponsive history."""
+        self._stopped.wake()
+        self._thread.join(STOP_TIMEOUT)
+
+    def _run(self) -> None:
+        self._poll()
+        while not self._stopped.wait(parked.POLL_INTERVAL):
+            self._poll()
+
+    def _poll(self) -> None:
+        pipelines = {trigger.declaration.name: trigger.pipeline for trigger in self._triggers if trigger.pipeline.alive}
+        try:
+            decided = set(self._history.triggers_with_decisions(list(pipelines)))
+        except Exception:  # noqa: BLE001  # each pipeline then polls by itself, and handles the error
+            decided = set(pipelines)
+        for name, pipeline in pipelines.items():
+            pipeline.report_decided(found=name in decided)
+
+
+def watch_decisions(triggers: Iterable[RunningTrigger]) -> list[DecisionWatch]:
+    """Start a watch for each history that several of the triggers share."""
+    by_history: dict[int, tuple[DocumentHistory, list[RunningTrigger]]] = {}
+    for trigger in triggers:
+        if (history := trigger.declaration.history) is not None:
+            by_history.setdefault(id(history), (history, []))[1].append(trigger)
+    return [DecisionWatch(history, group) for history, group in by_history.values() if len(group) > 1]
