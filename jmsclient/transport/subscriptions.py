@@ -2,7 +2,8 @@
 
 Jakarta Messaging replaces a durable subscription that is opened with another topic or selector, and deletes its messages. A trigger
 must not do that. A backend that can read a subscription's definition refuses such a receiver. On any other backend the name
-includes a hash of the definition, so a changed trigger opens another subscription and leaves the old one alone.
+includes a hash of the definition, so a changed trigger opens another subscription and leaves the old one alone. A trigger
+that adopts a subscription uses its exact name, and so has only the first protection.
 """
 
 from __future__ import annotations

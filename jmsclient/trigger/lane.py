@@ -81,7 +81,7 @@ class Lane:
         capabilities.check_destination(declaration.destination)
         declaration = _with_window(declaration, capabilities)
         spec = receiver_spec(declaration, capabilities)
-        transport = transport_for(spec, transport, urls, request_timeout)
+        transport = transport_for(declaration, spec, transport, urls, request_timeout)
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction

@@ -18,6 +18,8 @@ from jmsclient.trigger.declaration.spec import Declaration
 
 def subscriptions_of(declaration: Declaration, capabilities: Capabilities) -> dict[Topic, str]:
     """Return the broker's name for the durable subscription of each of the trigger's topics."""
+    if declaration.adopt is not None:
+        return declaration.subscriptions
     return {
         topic: name_on_broker(name, topic, declaration.selector, capabilities) for topic, name in declaration.subscriptions.items()
     }
@@ -37,23 +39,38 @@ def receiver_spec(declaration: Declaration, capabilities: Capabilities) -> Recei
         )
     if selector and not capabilities.selectors:
         raise UnsupportedFeatureError(f"{subject}: this broker does not support selectors; filter in the handler")
-    if declaration.parallel_lanes > 1 and not capabilities.shared_subscriptions:
+    if declaration.adopt == "shared" and not capabilities.shared_subscriptions:
+        raise UnsupportedFeatureError(f"{subject}: this broker has no shared subscriptions; use adopt='unshared'")
+    is_shared = capabilities.shared_subscriptions and declaration.adopt != "unshared"
+    if declaration.parallel_lanes > 1 and not is_shared:
         raise UnsupportedFeatureError(
-            f"{subject}: each transacted handler needs a consumer, but this broker allows one per subscription; use concurrency=1"
+            f"{subject}: each transacted handler needs a consumer, but an unshared subscription allows only one; use concurrency=1"
         )
     return ReceiverSpec(
         destination=destination,
-        selector=(selector or "").strip() or None,
-        kind="shared_durable" if capabilities.shared_subscriptions else "durable",
+        # Brokers compare selectors as text, so an adopted subscription's selector keeps its white space.
+        selector=(selector if declaration.adopt else (selector or "").strip()) or None,
+        no_local=declaration.no_local,
+        kind="shared_durable" if is_shared else "durable",
         name=subscriptions_of(declaration, capabilities)[destination],
         keep_existing=capabilities.verifies_subscriptions,
     )
 
 
-def transport_for(spec: ReceiverSpec, transport: Transport, urls: FailoverUrls | None, timeout: float) -> Transport:
-    """Return the connection for a lane's session. An unshared subscription needs its own, unless the worker has a client id."""
+def transport_for(
+    declaration: Declaration, spec: ReceiverSpec, transport: Transport, urls: FailoverUrls | None, timeout: float
+) -> Transport:
+    """Return the connection for a lane's session. An unshared subscription needs its own, unless the worker has a client id.
+
+    Raises ConfigurationError if the trigger adopts an unshared subscription, but the worker has no client id.
+    """
     if spec.kind != "durable" or urls is None or urls.client_id is not None:
         return transport
+    if declaration.adopt is not None:
+        raise ConfigurationError(
+            f"trigger {display_name(declaration.name)!r}: adopt='unshared' needs the client id that owns the subscription; "
+            "pass Worker(options=WorkerOptions(client_id=…))"
+        )
     return StandbyTransport(str(spec.name), transport, urls, timeout)
 
 
@@ -76,6 +93,10 @@ def log_subscriptions(declaration: Declaration, capabilities: Capabilities) -> N
     name = declaration.name
     for topic, subscription in subscriptions_of(declaration, capabilities).items():
         text = f"trigger {display_name(name)!r} consumes the durable subscription {subscription!r} of {display_name(topic)}"
+        if declaration.adopt is not None:
+            text += (
+                "; it is adopted, so its topic, selector and no_local must match the trigger's, or the broker deletes its backlog"
+            )
         emit("trigger", "subscribed", text, trigger=name, destination=topic.address, subscription=subscription)
     topics = ", ".join(source.address for source in declaration.destinations if isinstance(source, Topic))
     if topics and declaration.durable and declaration.subscription is None:

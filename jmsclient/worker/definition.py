@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypedDict, Unpack
+from typing import Any, Literal, TypedDict, Unpack
 
 from jmsclient.destination import Destination
 from jmsclient.history.contract import DocumentHistory
@@ -35,6 +35,11 @@ class TriggerSettings(TypedDict, total=False):
     subscription: str | None
     """The name of a durable subscription, which keeps a topic's messages while the trigger is down. Processes that use the same
     name share the messages. On a stream, the history stores the position under this name. Default: None."""
+    adopt: Literal["unshared", "shared"] | None
+    """Open the subscription as a JMS program does: with its exact name, the worker's client id and this kind. The topic, selector
+    and `no_local` must match the existing subscription, or the broker may delete its messages. Default: None."""
+    no_local: bool
+    """With `adopt="unshared"`, whether the subscription leaves out messages that are sent with its client id. Default: False."""
     history: str | DocumentHistory | None
     """A URL, an open history, or None for no duplicate detection. Default: the worker's."""
     resolver: Callable[..., Any] | None

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, connect
+from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
 from jmsclient.destination import Queue
 from jmsclient.history import open_history
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
@@ -145,6 +145,48 @@ def test_changed_definition_is_refused_and_deletes_nothing(jms, change, is_rolli
 def test_invalid_subscription_is_refused(jms, destination, name, error):
     with pytest.raises(ConfigurationError, match=error):
         jms.run(service([], destination, subscription=name))
+
+
+@pytest.mark.parametrize(
+    ("adopt", "client_id", "no_local"), [("unshared", "java", False), ("unshared", "java", True), ("shared", None, False)]
+)
+def test_adopted_subscription_keeps_its_backlog_and_refuses_another_definition(tmp_path, caplog, adopt, client_id, no_local):
+    url, name, selector = f"embedded:?store={tmp_path / 'store.db'}", "Billing: EU", "region IS NULL "
+    with connect(url, client_id=client_id) as connection:
+        if adopt == "shared":
+            connection.create_session().create_shared_durable_consumer(ORDERS, name, selector=selector)
+        else:
+            connection.create_session().create_durable_consumer(ORDERS, name, selector=selector, no_local=no_local)
+    with connect(url) as connection:
+        connection.create_session().create_producer(ORDERS).send("1")
+    handled = []
+
+    def adopting(selector):
+        worker = Worker(url, options=WorkerOptions(client_id=client_id))
+        return service(handled, worker=worker, subscription=name, adopt=adopt, selector=selector, no_local=no_local)
+
+    with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
+        adopting("region = 'EU'").start()
+    with caplog.at_level(logging.INFO, "jmsclient"), adopting(selector):
+        wait_until(lambda: handled == ["1"])
+    assert "topic, selector and no_local must match" in caplog.text
+    assert backlogs(url) == {name: 0}
+
+
+@pytest.mark.parametrize(
+    ("settings", "error"),
+    [
+        ({"adopt": True}, "adopt=True"),
+        ({"adopt": "shared", "subscription": None}, "needs the existing subscription's name"),
+        ({"adopt": "shared", "topic": "orders"}, "exactly one topic"),
+        ({"adopt": "shared", "no_local": True}, "True with adopt='unshared'"),
+        ({"adopt": "unshared"}, "needs the client id"),
+    ],
+    ids=str,
+)
+def test_invalid_adoption_is_refused(jms, settings, error):
+    with pytest.raises(ConfigurationError, match=error):
+        jms.run(service([], **{"subscription": "billing", **settings}))
 
 
 def test_two_triggers_cannot_have_the_same_subscription(jms):

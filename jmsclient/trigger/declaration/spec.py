@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import HandlerEventLoop
@@ -57,6 +57,8 @@ class Declaration:
     function: Callable[..., Any]
     selector: str | None = None
     subscription: str | None = None
+    adopt: Literal["unshared", "shared"] | None = None
+    no_local: bool = False
     history: DocumentHistory | None = None
     resolver: Callable[..., Any] | None = None
     on_error: OnError = "dead_letter"
@@ -139,6 +141,7 @@ class Declaration:
         self._check_transaction()
         self._check_outbox()
         self._check_join()
+        self._check_adoption()
         self._check_subscription()
         self._check_topic()
         if self.policy == "park" and not self.durable:
@@ -230,8 +233,20 @@ class Declaration:
                 f"trigger {display_name(self.name)!r}: a join of kind {self.join.kind!r} cannot be transacted or a batch"
             )
 
+    def _check_adoption(self) -> None:
+        subject = f"trigger {display_name(self.name)!r}"
+        if self.no_local is not False and (self.no_local is not True or self.adopt != "unshared"):
+            raise ConfigurationError(f"{subject}: no_local={self.no_local!r}: expected False, or True with adopt='unshared'")
+        if self.adopt is None:
+            return
+        check_choice("adopt", self.adopt, ("unshared", "shared"))
+        if not (isinstance(self.subscription, str) and self.subscription and self.subscription.isprintable()):
+            raise ConfigurationError(f"{subject}: adopt={self.adopt!r} needs the existing subscription's name in subscription=")
+        if len(self.subscriptions) != 1 or self.has_stream_subscription:
+            raise ConfigurationError(f"{subject}: adopt={self.adopt!r} needs exactly one topic, and no stream")
+
     def _check_subscription(self) -> None:
-        if self.subscription is None:
+        if self.subscription is None or self.adopt is not None:
             return
         subject = f"trigger {display_name(self.name)!r}: subscription={self.subscription!r}"
         if not isinstance(self.subscription, str) or not _SUBSCRIPTION_NAME.fullmatch(self.subscription):

@@ -30,6 +30,7 @@ COMMON = {
 FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "source": (0.25, "queue", ("topic", "or", "and", "xor")),
     "subscription": (0.15, None, ("billing",)),
+    "adopt": (0.3, None, ("shared",)),
     "expires": (0.3, 86400.0, (5.0,)),
     "selector": (0.1, None, ("customer IS NOT NULL",)),
     "history": (0.04, True, (False,)),
@@ -76,6 +77,7 @@ messages. `delivery_delay` applies to the messages that go through an outbox.
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",
+    "no_local": "It needs a client id, and the simulated workers share their subscription.",
     "options": "Its fields are drawn one by one.",
     "max_retries": "It is drawn as a form of `retry`.",
     "retry_interval": "It is drawn with `max_retries`.",
@@ -105,6 +107,7 @@ def draw_settings(world: World) -> SimpleNamespace:
 def _fit_source(config: SimpleNamespace) -> None:
     if config.subscription and config.source == "topic":
         config.source = "queue"  # with a subscription the first source is a topic, which must behave like a queue
+    config.adopt = config.subscription and config.adopt
     config.is_set_join = config.source in ("and", "xor")
     if config.is_set_join:
         config.transacted, config.batch, config.history, config.non_persistent = False, 1, True, "check"
