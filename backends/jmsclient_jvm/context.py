@@ -215,7 +215,7 @@ class JvmContext:
             translated = default(f"{type(error).__name__}: {describe_error(error)}")
             translated.__cause__ = error
             return translated
-        details, summary = without_secrets(describe(error), self._secrets), self.profile.summary(error)
+        details, summary = describe(error, self._secrets), self.profile.summary(error)
         text = without_secrets(summary, self._secrets) if summary else details
         translated = self.profile.error(error, text) or standard_error(error, text) or default(text)
         if summary:

@@ -58,13 +58,13 @@ def causes(exception: Any) -> list[Any]:
     return chain
 
 
-def describe(exception: Any) -> str:
+def describe(exception: Any, secrets: Iterable[str] = ()) -> str:
     """Return the text of a Java exception and its causes, which often hold the vendor's reason code."""
     text = ""
     for cause in causes(exception):
         if (part := str(cause.toString())) not in text:
             text += f", caused by {part}" if text else part
-    return text
+    return without_secrets(text, secrets)
 
 
 def without_secrets(text: str, secrets: Iterable[str]) -> str:

@@ -22,7 +22,7 @@ from jmsclient.errors import (
 from jmsclient_jvm.errors import causes
 
 _TLS_FAILED = 2397
-_CONNECTING = re.compile(r"'([^']*)' with connection mode '[^']*' and host name '([^']*)'")
+_CONNECTING = re.compile(r"'([^']*)' with connection mode '[^']*' and (?:host name '([^']*)')?")
 _UNKNOWN_CHARACTER_SET = re.compile(r"(?:JMSCMQ1046: [^']*'|Unsupported(?:Encoding|Charset)Exception: )(?:ccsid:)?([\w-]+)")
 _QUEUE_MANAGER_STOPPING = (ConnectionLostError, "retry after the queue manager has restarted")
 REASONS: dict[int, tuple[type[JmsClientError], str]] = {
@@ -84,10 +84,12 @@ def reason_summary(exception: Any) -> str | None:
         return None
     text = _first_line(exception)
     if match := _CONNECTING.search(text):
-        text = f"{match[1] or 'Queue manager'} at {match[2]}"
+        text = f"{match[1] or 'Queue manager'} at {match[2] or 'its CCDT address'}"
     root = causes(exception)[-1]
-    if root is not exception and type(root).__name__ != "com.ibm.mq.MQException":
+    if not type(root).__name__.startswith("com.ibm."):
         text = f"{text.rstrip('.')}: {_first_line(root)}"
+    elif code := re.search(r"AMQ\d{4}", _first_line(root)):
+        text = f"{text.rstrip('.')}: {code[0]}"
     return text if reason in REASONS else f"{_title(reason)}: {text}"
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import jpype
 import pytest
 
-from jmsclient import Message, MessageFormatError, Worker, events
+from jmsclient import JmsClientError, Message, MessageFormatError, Worker, events
 from jmsclient_jvm.profiles import ibm_mq_inquiry
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
 from tests.jvm.ibm_mq.fixtures import URL, put
@@ -160,3 +160,8 @@ def test_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, thre
     monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
     assert len(startup_warnings("delivery_limit_low", max_deliveries=5)) == warns
     assert calls == ["ORDERS", "disconnect"]
+
+
+def test_unknown_character_set_is_named_with_its_remedy(session):
+    with pytest.raises(JmsClientError, match=r"^Java lacks the character set 1027; check that CCSID"):
+        session.create_producer("queue:///ORDERS?CCSID=1027").send("text")

@@ -16,3 +16,22 @@ def test_cases_pass_on_ibm_mq_double(cases, tmp_path):
     plugins = ("--noconftest", "-p", "no:cacheprovider", "-p", "tests.jvm.ibm_mq.fixtures")
     with Deployment(ibm_mq_double.URL, tmp_path, **variables) as deployment:
         assert "skipped" not in deployment.python("-m", "pytest", "-q", "--tb=short", *plugins, cases)
+
+
+def test_reduced_runtime_refuses_ebcdic_text_and_names_the_remedy(tmp_path):
+    program = """
+from jmsclient import events
+from tests.jvm.ibm_mq.fixtures import put
+from tests.support.waiting import wait_until
+
+texts = []
+events.subscribe(lambda event: event.name == "receive_failed" and texts.append(event.text))
+put("GERMAN", "Größe".encode("cp273"), CodedCharSetId=273)
+consumer = session.create_consumer("GERMAN")
+wait_until(lambda: consumer.receive(0.1) or texts)
+print(texts[0])
+"""
+    options = "-XX:TieredStopAtLevel=1 --limit-modules=java.se,jdk.unsupported,jdk.net,jdk.zipfs"
+    variables = {"CLASSPATH": ibm_mq_double.classpath(), "PYTHONPATH": str(Path(__file__).parents[3])}
+    with Deployment(ibm_mq_double.URL, tmp_path, JMSCLIENT_JVM_OPTIONS=options, **variables) as deployment:
+        assert "character set 273, as this reduced runtime has no module jdk.charsets; set JAVA_HOME" in deployment.script(program)

@@ -2,9 +2,11 @@
 
 import pytest
 
-from jmsclient import Delivery, Message, MessageKind, Retry, TransientError, Worker
+from jmsclient import AcknowledgeMode, Delivery, Message, MessageKind, Retry, TransientError, Worker, connect
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
+
+UNTESTED = "jvm:?factory=IbmMqDouble&profile=none"
 
 
 def test_worker_drops_duplicates_and_survives_a_broken_connection(manager, session):
@@ -47,3 +49,31 @@ def test_failing_transacted_handler_is_retried_or_dead_lettered_once(manager, co
 def test_message_body_round_trips_through_ibm_mq(session, message):
     session.create_producer("Q").send(message)
     assert session.create_consumer("Q").receive(30).body == message.body
+
+
+@pytest.mark.rule("RA-6")
+@pytest.mark.parametrize(
+    ("url", "transit_time"),
+    [(URL, 10), (UNTESTED, 10), (f"{UNTESTED}&timed_receive=no", 1000)],
+    ids=["ibm_mq", "untested", "untimed"],
+)
+def test_read_ahead_keeps_the_order_if_timed_receives_are_overtaken(manager, url, transit_time):
+    texts = [str(number) for number in range(100)]
+    for text in texts:
+        put("ORDERS", text, Persistence=0)
+    manager.transitTime.set(transit_time)
+    with connect(url) as connection:
+        consumer = connection.create_session().create_consumer("queue:///ORDERS?readAheadAllowed=YES")
+        assert [consumer.receive(30).text for _ in texts] == texts
+        assert "acknowledged in batches" in consumer.read_ahead.explain()
+
+
+def test_consumers_of_one_transaction_keep_the_order_if_timed_receives_are_overtaken(manager):
+    texts = [str(number) for number in range(10)]
+    for text in texts:
+        put("ORDERS", text)
+    manager.transitTime.set(10)
+    with connect(UNTESTED) as connection:
+        session = connection.create_session(AcknowledgeMode.TRANSACTED)
+        consumer, _ = map(session.create_consumer, ("ORDERS", "IDLE"))
+        assert [consumer.receive(30).text for _ in texts] == texts

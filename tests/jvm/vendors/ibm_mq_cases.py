@@ -67,6 +67,15 @@ def assert_reaches(url, server):
     assert server.received.startswith(b"TSH")
     assert b"DEV.APP" in server.received
     assert "s3cret" not in str(raised.value)
+    assert len(f"jmsclient: ConnectionLostError: {raised.value}") <= 3 * 80, str(raised.value)
+
+
+def test_unreachable_host_gives_a_short_error_and_no_log_file(closed_port):
+    with pytest.raises(ConnectionLostError, match=rf"2538 .* QM1 at 127.0.0.1\({closed_port}\): Connection refused") as raised:
+        connect(f"ibmmq://127.0.0.1:{closed_port}/QM1?channel=DEV.APP")
+    assert len(f"jmsclient: ConnectionLostError: {raised.value}") <= 3 * 80
+    assert "JMSWMQ0018" in raised.value.__notes__[0]
+    assert [name for name in os.listdir() if name.startswith("mqjms")] == []
 
 
 def test_second_host_is_tried_if_first_is_unreachable(server, closed_port):

@@ -175,7 +175,11 @@ public class DoubleSession {
         DoubleSession session() { return DoubleSession.this; }
 
         public Message receive(long milliseconds) throws JMSException, InterruptedException {
-            IbmMqDouble.gets.incrementAndGet();
+            boolean isLate = IbmMqDouble.gets.incrementAndGet() % 2 == 0 && milliseconds <= IbmMqDouble.transitTime.get();
+            if (isLate && milliseconds > 0 && messages.size() > 1) {
+                List.of(messages.poll(), messages.poll()).forEach(messages::addFirst);
+                return null;
+            }
             long end = System.nanoTime() + milliseconds * 1_000_000;
             Message message;
             while ((message = take()) == null && !isStopped && System.nanoTime() < end) Thread.sleep(5);

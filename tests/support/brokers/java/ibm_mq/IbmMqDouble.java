@@ -28,6 +28,11 @@ public class IbmMqDouble extends MQConnectionFactory {
     public static final AtomicInteger maxSessions = new AtomicInteger(Integer.MAX_VALUE), maxLength = new AtomicInteger(Integer.MAX_VALUE);
     /** The number of coming commits that are backed out instead (2003). */
     public static final AtomicInteger failingCommits = new AtomicInteger();
+    /**
+     * Every other `receive` with a timeout of up to this many milliseconds returns nothing, and the next call overtakes its message.
+     * Another vendor's client behaves so, not IBM's.
+     */
+    public static final AtomicInteger transitTime = new AtomicInteger();
 
     public static final AtomicInteger connects = new AtomicInteger(), openSessions = new AtomicInteger(), peakSessions = new AtomicInteger();
     public static final AtomicInteger opens = new AtomicInteger(), gets = new AtomicInteger(), commits = new AtomicInteger();
@@ -82,6 +87,7 @@ public class IbmMqDouble extends MQConnectionFactory {
         List.of(missing, forbidden, getDisabled, putDisabled).forEach(Set::clear);
         List.of(maxSessions, maxLength).forEach(limit -> limit.set(Integer.MAX_VALUE));
         failingCommits.set(0);
+        transitTime.set(0);
         peakSessions.set(openSessions.get());
     }
 

@@ -1,0 +1,149 @@
+"""`jmsclient jars`, against a repository on this machine and a stand-in for `mvn`."""
+
+import hashlib
+import re
+import sys
+import threading
+import zipfile
+from base64 import b64encode
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from jmsclient.cli.main import main
+from jmsclient_jvm import clients
+from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient
+
+PINNED = {client.names[0]: client for client in CLIENTS if not client.installation}
+FILES = ["api-1.0.jar", "client-1.0.jar"]
+
+
+class Repository(SimpleHTTPRequestHandler):
+    def log_request(self, *_):
+        self.server.requests.append((self.path, self.headers["Authorization"]))
+
+    def log_error(self, *_):
+        pass
+
+
+@pytest.fixture
+def published(tmp_path, monkeypatch):
+    """Make `example` a known client, and return its files in the folder `repository`."""
+    files, jars = [], []
+    for name in ("client", "api"):
+        file = tmp_path / f"repository/com/example/{name}/1.0/{name}-1.0.jar"
+        file.parent.mkdir(parents=True)
+        with zipfile.ZipFile(file, "w") as archive:
+            archive.writestr(f"{name}/Main.class", "")
+        digest = hashlib.sha256(file.read_bytes()).hexdigest()
+        jars.append(Jar(group="com.example", artifact=name, version="1.0", sha256=digest, classes=(f"{name}.Main",)))
+        files.append(file)
+    example = JavaClient(names=("example",), jars=tuple(jars), licence="the Example Licence")
+    monkeypatch.setattr(clients, "CLIENTS", (*CLIENTS, example))
+    return files
+
+
+@pytest.fixture
+def server(published, tmp_path):
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Repository, directory=tmp_path)) as server:
+        server.requests, server.url = [], f"http://127.0.0.1:{server.server_port}/repository/"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def lib(tmp_path):
+    return tmp_path / "my lib"
+
+
+@pytest.fixture
+def jars(lib, tmp_path, capsys, monkeypatch):
+    """Return a function that runs the command, by default without `mvn`, and returns its standard error."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    def run(*options, client="example", code=0):
+        assert main(["jars", client, str(lib), *options]) == code
+        return capsys.readouterr().err
+
+    return run
+
+
+def names(folder):
+    return sorted(file.name for file in folder.iterdir())
+
+
+def test_second_run_downloads_nothing(jars, server, lib):
+    progress = jars("--repository", server.url)
+    assert "the Example Licence" in progress
+    assert "downloading api-1.0.jar (2 of 2)" in progress
+    assert "downloading" not in jars("--repository", server.url) + jars()
+    assert (names(lib), len(server.requests)) == (FILES, 2)
+
+
+def test_download_with_wrong_sum_is_discarded_and_the_next_run_continues(jars, server, published, lib):
+    content = published[1].read_bytes()
+    published[1].write_bytes(content[:-1])
+    assert "api-1.0.jar has the SHA-256 sum" in jars("--repository", server.url, code=1)
+    assert names(lib) == ["client-1.0.jar"]
+    published[1].write_bytes(content)
+    assert "(1 of 1)" in jars("--repository", server.url)
+    assert names(lib) == FILES
+
+
+def test_present_file_with_wrong_sum_is_reported_and_kept(jars, published, lib):
+    lib.mkdir()
+    (lib / FILES[0]).write_text("patched")
+    assert re.search("SHA-256 sum .* delete it", jars(code=1))
+    assert (lib / FILES[0]).read_text() == "patched"
+
+
+def test_other_version_in_the_folder_is_reported(jars, published, lib, tmp_path):
+    lib.mkdir()
+    (lib / "client-0.9.jar").write_bytes(published[0].read_bytes())
+    assert "client-0.9.jar has classes of client-1.0.jar" in jars("--repository", (tmp_path / "repository").as_uri())
+
+
+def test_password_is_sent_but_never_shown(jars, server, published):
+    published[1].unlink()
+    error = jars("--repository", server.url.replace("//", "//app:hunter2%40@"), code=1)
+    assert "api-1.0.jar: HTTP Error 404" in error
+    assert "hunter2" not in error
+    assert {header for _, header in server.requests} == {f"Basic {b64encode(b'app:hunter2@').decode()}"}
+
+
+@pytest.mark.parametrize(
+    ("client", "options", "advice"),
+    [
+        ("ibm", (), "use one of ibmmq, artemis, openwire"),
+        ("weblogic", (), "copy wlthint3client.jar"),
+        ("universal-messaging", (), "copy nClient.jar, nJMS.jar"),
+        ("ibmmq", (), "apt install default-jre-headless maven"),
+        *(("ibmmq", ("--repository", url), "expected https://") for url in ("", "lib", "http://[", "http://a:b/c@127.0.0.1")),
+    ],
+)
+def test_refusal_names_the_remedy_and_creates_nothing(jars, lib, client, options, advice):
+    assert advice in jars(*options, client=client, code=2)
+    assert not lib.exists()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the stand-in for mvn is a shell script")
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("echo '[ERROR] 401 Unauthorized'; exit 1", "mvn did not download client-1.0.jar: [ERROR] 401 Unauthorized"),
+        ("echo other > client-1.0.jar", "has the SHA-256 sum"),
+    ],
+)
+def test_failed_or_wrong_download_by_maven_leaves_no_file(jars, published, lib, tmp_path, script, error):
+    (tmp_path / "mvn").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "mvn").chmod(0o755)
+    assert error in jars(code=1)
+    assert names(lib) == []
+
+
+def test_every_downloadable_jar_is_pinned():
+    assert list(PINNED) == ["ibmmq", "artemis", "openwire"]
+    for client in PINNED.values():
+        assert all(jar.version and re.fullmatch("[0-9a-f]{64}", jar.sha256) for jar in client.jars)
