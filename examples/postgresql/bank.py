@@ -24,7 +24,7 @@ def connect() -> psycopg.Connection:
     return psycopg.connect(os.environ["DATABASE_URL"])
 
 
-worker = Worker(history=SqlHistory(connect))
+worker = Worker(name="bank", history=SqlHistory(connect, namespace="bank"))
 
 
 @worker.trigger("transfers", concurrency=4)

@@ -50,6 +50,7 @@ from jmsclient.worker.decision_watch import DecisionWatch, watch_decisions
 from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.loops import WorkerLoops
+from jmsclient.worker.namespaces import NamespaceGuard, warn_of_other_namespaces
 from jmsclient.worker.relays import Relays
 from jmsclient.worker.stop_report import StopReport
 from jmsclient.worker.subscription_records import record_subscriptions
@@ -123,11 +124,19 @@ class WorkerRun:
         self._lifespan: AbstractContextManager[Any] | None = None
         self._control: ControlSocket | None = None
         self._heartbeat: Heartbeat | None = None
+        self._namespace_guard: NamespaceGuard | None = None
+        self._is_closed = False
 
     @property
     def running(self) -> bool:
         """Whether the worker has a broker connection, or a thread is executing `Worker.run`."""
         return self.transport is not None or self.thread is not None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the run has stopped, or has met an error that would end `Worker.run`."""
+        errors = [trigger.error for trigger in list(self.triggers.values())] + [relay.error for relay in list(self.relays.values())]
+        return self._is_closed or any(error is not None for error in (self.connection_error, *errors))
 
     @property
     def connected(self) -> bool:
@@ -170,7 +179,15 @@ class WorkerRun:
             self._stop_journal()
             raise
         work = ", ".join(map(display_name, self.triggers)) or "no trigger, and only relays the outbox"
-        emit("worker", "started", f"worker {self._name!r} runs {work}", worker=self._name)
+        namespaces = self._namespaces()
+        if namespaces not in ([], [self._name]):
+            work += f" in namespace {' and '.join(map(repr, namespaces))}"
+        emit("worker", "started", f"worker {self._name!r} runs {work}", worker=self._name, namespace=", ".join(namespaces))
+
+    def _namespaces(self) -> list[str]:
+        """Return the namespaces that the histories and the outbox use."""
+        stores = [self._config.outbox, *(trigger.declaration.history for trigger in self.triggers.values())]
+        return sorted({store.namespace for store in stores if store is not None})
 
     def unblock_application(self) -> None:
         """Let `async with worker` enter its block."""
@@ -198,6 +215,7 @@ class WorkerRun:
         )
         if not settings["url"] and (config.outbox is not None or any(durable_outboxes)):
             raise ConfigurationError(NO_BROKER)
+        self._check_namespaces(declarations)
         if config.outbox is not None:  # read only now, because the lifespan may have set the outbox
             self._start_relay(config.outbox.history, APPLICATION)
         for declaration in declarations:
@@ -210,6 +228,16 @@ class WorkerRun:
         if self._clock is SYSTEM_CLOCK:  # these threads need real time, which a test's clock does not follow
             self._heartbeat = Heartbeat(self, config.options.heartbeat_interval, config.on_request)
             self._decision_watches = watch_decisions(list(self.triggers.values()))
+
+    def _check_namespaces(self, declarations: Sequence[Declaration]) -> None:
+        config = self._config
+        if config.isolated:  # a test's histories are substitutes
+            return
+        warn_of_other_namespaces(self._name, declarations, config.outbox)
+        if self._clock is SYSTEM_CLOCK:  # announcements expire in real time
+            assert self._urls is not None
+            self._namespace_guard = NamespaceGuard(self._name, declarations, self._urls.client_id)
+            self._namespace_guard.start()
 
     def _start_cancelled(self) -> bool:
         return self._blocking and self.stopping
@@ -251,7 +279,8 @@ class WorkerRun:
         # Triggers share an in-memory history even if their timeouts differ.
         key = (history, 0.0 if history.startswith("memory:") else operation_timeout)
         if key not in self._histories:
-            self._histories[key] = open_history(history, namespace=self._name, operation_timeout=operation_timeout)
+            namespace = None if self._name == "default" else self._name  # a worker without a name has not chosen one
+            self._histories[key] = open_history(history, namespace=namespace, operation_timeout=operation_timeout)
         return self._histories[key]
 
     def _connect(self) -> Transport:
@@ -306,7 +335,7 @@ class WorkerRun:
             declaration = replace(declaration, relay=self._start_relay(declaration.history, declaration.name))
         assert self.transport is not None
         has_default_name = self._config.definitions[declaration.name].has_default_name
-        record_subscriptions(declaration, self.transport.capabilities, has_default_name=has_default_name)
+        record_subscriptions(declaration, self.transport.capabilities, worker=self._name, has_default_name=has_default_name)
         self.triggers[declaration.name] = RunningTrigger.start(
             declaration,
             self.transport,
@@ -404,6 +433,9 @@ class WorkerRun:
         heartbeat, self._heartbeat = self._heartbeat, None
         if heartbeat is not None:
             heartbeat.stop()
+        guard, self._namespace_guard = self._namespace_guard, None
+        if guard is not None:
+            guard.stop()
         errors = tuple(error for trigger in triggers if (error := trigger.error) is not None)
         graces = (self._default_grace if grace is None else grace, *self._requested_graces, math.inf)
         limit = min(seconds for seconds in graces if seconds is not None)
@@ -411,6 +443,7 @@ class WorkerRun:
             0.0 if errors else min(STOP_TIMEOUT, stop_started + limit - self._clock.monotonic()), self._clock
         )
         self.triggers = Triggers()
+        self._is_closed = True
         with ExitStack() as closing:  # closes in reverse order, and continues after an error
             histories, self._histories = self._histories, {}
             for history in histories.values():

@@ -12,11 +12,13 @@ from contextlib import suppress
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import emit
+from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.subscriptions import unsubscribe_command
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.subscription import subscriptions_of
+from jmsclient.worker.namespaces import namespace_remedy
 
 TRIGGERS, REPLACED, BROKER_NAMES = "subscribed_triggers.1", "replaced_subscriptions.1", "subscription_names.1"
 """The subjects of the notices. They map current and replaced subscriptions to their triggers, and subscriptions to their names on
@@ -25,22 +27,31 @@ the broker.
 TTL = 3 * 365 * 86400.0
 
 
-def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *, has_default_name: bool) -> None:
+def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *, worker: str, has_default_name: bool) -> None:
     """Record the trigger's subscriptions. Do nothing if its history is unavailable or has no notices.
 
     Raises:
         ConfigurationError: The trigger has its default name, and the history knows that name with another subscription.
     """
-    board = None if declaration.history is None else declaration.history.notices
-    if board is None or declaration.subscription is None:
+    if declaration.history is None or (board := declaration.history.notices) is None or declaration.subscription is None:
         return
     with suppress(HistoryUnavailableError):
-        _record_trigger(board, declaration, has_default_name=has_default_name)
+        _record_trigger(board, declaration, _separation(worker, declaration.history), has_default_name=has_default_name)
         if not capabilities.verifies_subscriptions:
             _record_broker_names(board, declaration, capabilities)
 
 
-def _record_trigger(board: NoticeBoard, declaration: Declaration, *, has_default_name: bool) -> None:
+def _separation(worker: str, history: DocumentHistory) -> str:
+    """Return the advice for two services that share the history."""
+    risk = "or each message runs in only one of them"
+    if history.namespace == worker:
+        return f"give each its own Worker(name=…) and namespace, {risk}"
+    if history.has_chosen_namespace:
+        return f"give each history its own namespace=, {risk}"
+    return f"each needs its own namespace, {risk}. {namespace_remedy(worker)}"
+
+
+def _record_trigger(board: NoticeBoard, declaration: Declaration, separation: str, *, has_default_name: bool) -> None:
     trigger, subscription = declaration.name, str(declaration.subscription)
     # Post before reading, so that of two services that start together at least one sees the other.
     board.post(TRIGGERS, subscription, trigger, TTL)
@@ -52,7 +63,7 @@ def _record_trigger(board: NoticeBoard, declaration: Declaration, *, has_default
             continue
         conflict = (
             f"{subject}, but its history knows it with subscription={other!r}. "
-            "If that is another service, give each its own Worker(name=…), or each message runs in only one of them. "
+            f"If that is another service, {separation}. "
             f"If {subscription!r} replaces {other!r}"
         )
         if has_default_name and other not in replaced:
