@@ -76,7 +76,7 @@ from jmsclient.trigger.delivery import Delivery, PendingMessage, ResolverRequest
 from jmsclient.trigger.execution.call_context import HandlerLogFilter
 from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.running import RunningTrigger
-from jmsclient.web.mount import console
+from jmsclient.web.mount import console, health
 from jmsclient.worker import Router, StopReport, TriggerSettings, Worker
 
 __all__ = [
@@ -166,6 +166,7 @@ __all__ = [
     "classify",
     "connect",
     "console",
+    "health",
 ]
 
 _warn_if_gil_disabled()

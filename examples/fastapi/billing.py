@@ -11,7 +11,7 @@ from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from jmsclient import Worker
+from jmsclient import Worker, health
 from jmsclient.history import SqlHistory
 from jmsclient.outbox import Outbox
 
@@ -41,7 +41,7 @@ class NewOrder(BaseModel):
 
 
 engine = create_async_engine(os.environ["DATABASE_URL"], pool_pre_ping=True)
-history = SqlHistory(engine)
+history = SqlHistory(engine, namespace="billing")
 outbox = Outbox(history)
 worker = Worker(name="billing", history=history, outbox=outbox)  # uses JMSCLIENT_URL
 
@@ -62,6 +62,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
+app.mount("/health", health(worker))  # livez, readyz and metrics
 
 
 @app.post("/orders", status_code=202)

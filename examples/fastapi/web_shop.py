@@ -8,7 +8,7 @@ from fastapi import FastAPI, HTTPException
 from order_queue import OrderQueue
 from pydantic import BaseModel
 
-from jmsclient import JmsClientError, Worker, aio
+from jmsclient import JmsClientError, Worker, aio, health
 
 
 class Order(BaseModel):
@@ -36,6 +36,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
+app.mount("/health", health(worker))  # livez, readyz and metrics
 
 
 @app.post("/orders", status_code=202)
@@ -60,9 +61,3 @@ async def send(order: Order) -> str:
 async def status(order_id: int) -> dict[str, str | bool]:
     fate = fates.get(order_id, aio.SendFate.UNSENT)
     return {"last_send": fate, "booked": order_id in booked}
-
-
-@app.get("/livez", status_code=204)
-async def alive() -> None:
-    if not worker.running:
-        raise HTTPException(503, "The worker has ended.")

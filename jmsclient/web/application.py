@@ -21,14 +21,16 @@ from jmsclient.web.tokens import AccessTokens
 HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
-def application(health_source: HealthSource, tokens: Sequence[AccessTokens], console: ConsoleApplication) -> Starlette:
+def application(
+    health_source: HealthSource, tokens: Sequence[AccessTokens], console: ConsoleApplication | None = None
+) -> Starlette:
     """Create the application for one worker, before or after the worker starts. Serve it on a single event loop.
 
     Any of `tokens` grants access to `/metrics`. The console checks its own tokens.
     """
     endpoints = _HealthEndpoints(health_source, tokens)
     routes = [Route("/livez", endpoints.livez), Route("/readyz", endpoints.readyz), Route("/metrics", endpoints.metrics)]
-    return Starlette(routes=[*routes, Mount("", console)])
+    return Starlette(routes=routes if console is None else [*routes, Mount("", console)])
 
 
 class _HealthEndpoints:

@@ -10,6 +10,7 @@ from jmsclient.exporters.prometheus import WorkerCollector
 from jmsclient.exporters.scraping import ScrapeCollector
 from jmsclient.worker import Worker
 from jmsclient.worker.health import Health
+from jmsclient.worker.worker import current_run
 
 HISTORY_TIMEOUT = 0.7
 """Seconds to wait for a history during a readiness check. Health probes often time out after one second."""
@@ -65,3 +66,10 @@ class WorkerHealthSource:
 
     async def metrics(self) -> str:
         return (await await_result(start_query(self._metrics.render), SCRAPE_TIMEOUT)).decode()
+
+
+class HostedHealthSource(WorkerHealthSource):
+    """The `HealthSource` of a worker inside an application, whose process keeps running when the worker ends."""
+
+    async def liveness(self) -> str:
+        return "stopped" if current_run(self._worker).has_ended else await super().liveness()

@@ -1,8 +1,8 @@
-"""`jmsclient.console`: the console as an application to mount. HTTP libraries are imported only when it is called."""
+"""`jmsclient.console` and `jmsclient.health`: applications to mount. HTTP libraries are imported only when one is called."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 from jmsclient.errors import importing_extra
@@ -35,3 +35,28 @@ def console(worker: Worker, *, tokens: Mapping[str, str] | None = None, bodies: 
     access = (tokens_from(config_of(worker).settings()) if tokens is None else checked_tokens(tokens)).or_terminal_token()
     access.announce("the console", worker.name)
     return ConsoleApplication(create_service(worker, bodies=bodies), access)
+
+
+def health(worker: Worker, *, tokens: Mapping[str, str] | None = None) -> Callable[..., Awaitable[None]]:
+    """Create the routes `/livez`, `/readyz` and `/metrics` of `jmsclient run --http` for a worker inside an application.
+
+    Args:
+        worker: The worker, which may start before or after this call. Liveness fails once it has ended.
+        tokens: Access tokens for `/metrics` of at least 16 characters, by name. Default: the settings `metrics_tokens` and
+            `http_tokens`. Without any, `/metrics` denies all access. The two probes need no token.
+
+    Returns:
+        An ASGI application, as in `app.mount("/health", health(worker))`.
+
+    Raises:
+        ConfigurationError: A token is too short, or the extra `console` is not installed.
+    """
+    with importing_extra("health()", "console"):
+        from jmsclient.web.application import application
+        from jmsclient.web.health_source import HostedHealthSource
+        from jmsclient.web.tokens import checked_tokens, tokens_from
+    if tokens is None:
+        access = [tokens_from(config_of(worker).settings(), name) for name in ("metrics_tokens", "http_tokens")]
+    else:
+        access = [checked_tokens(tokens)]
+    return application(HostedHealthSource(worker), access)

@@ -106,7 +106,7 @@ def test_every_committed_order_gets_one_invoice_despite_kills_and_a_database_res
         for request in requests:
             request.result()
 
-        history = stack.enter_context(open_history(database.url, operation_timeout=TIMEOUT))
+        history = stack.enter_context(open_history(database.url, namespace="billing", operation_timeout=TIMEOUT))
         wait_until(lambda: not Outbox(history).backlog(), message=service.log.read_text)
         all_completed = {"completed": len(COMMITTED)}
         wait_until(lambda: history.statistics() == all_completed, TIMEOUT * (3 + KILLS), message=history.statistics)

@@ -56,7 +56,8 @@ def test_service_starts_without_its_broker_and_stops_gracefully(artemis_url: str
         )
         try:
             with httpx2.Client(base_url=f"http://127.0.0.1:{port.getsockname()[1]}", timeout=60, trust_env=False) as client:
-                assert client.get("/livez").status_code == 204
+                assert client.get("/health/livez").status_code == 200
+                assert client.get("/health/readyz").text.startswith("disconnected")
                 assert client.post("/orders", json=order).status_code == 503
                 proxy.refusing = False
                 assert client.post("/orders", json=order).status_code == 202
