@@ -91,7 +91,8 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     message = json.loads(failed("dead-letters", "show", letters[0]["id"], "--url", STORE, "--format", "json").stdout)
     assert (message["message_id"], message["properties"]["JMS_jmsclient_error_type"]) == (letters[0]["id"], "KeyError")
     failed.write("app.py", APP.format(url=STORE, bug=False))
-    worker = failed.start("run", "app:worker", "--log-level", "error")
+    worker = failed.start("run", "app:worker")
+    worker.wait_for("runs orders")
     result = failed("dead-letters", "retry", "--all", "--url", STORE)
     assert (result.returncode, result.stdout.splitlines()) == (
         0,

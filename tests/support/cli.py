@@ -15,7 +15,7 @@ from typing import Any, BinaryIO
 import pytest
 
 from jmsclient.system.lifeline import spawn
-from tests.support.fork_server import run_python
+from tests.support.fork_server import ForkedProcess, run_python
 from tests.support.waiting import wait_until
 
 STORE = "embedded:?store=shop.db"
@@ -28,7 +28,8 @@ with connect({STORE!r}) as connection:
     for message in session.create_consumer("work"):
         print("worked", message.text, flush=True)
 """
-COMMAND = [sys.executable, "-W", "error", "-m", "jmsclient"]
+PYTHON = [sys.executable, "-W", "error"]
+COMMAND = [*PYTHON, "-m", "jmsclient"]
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -48,7 +49,7 @@ def json_lines(printed: str) -> list[dict[str, Any]]:
 class RunningCommand:
     """A running command. Its output goes to a file instead of a pipe, so waiting for a line cannot deadlock."""
 
-    process: subprocess.Popen[bytes]
+    process: subprocess.Popen[bytes] | ForkedProcess
     output: Path
     lifeline: BinaryIO | None = None
     """A pipe to the process that replaces signals on Windows, which cannot send Ctrl-C to a single process."""
@@ -82,6 +83,8 @@ class CommandLine:
     """Runs the `jmsclient` command in one folder."""
 
     folder: Path
+    forks: bool = False
+    """Whether background programs are forked from a process that has imported the library, instead of starting Python."""
     started: list[RunningCommand] = field(default_factory=list)
 
     def __call__(self, *arguments: str, stdin: bytes = b"", **variables: str) -> subprocess.CompletedProcess[str]:
@@ -90,20 +93,22 @@ class CommandLine:
 
     def start(self, *arguments: str, **variables: str) -> RunningCommand:
         """Start a command in the background."""
-        return self._start([*COMMAND, *arguments], f"output-{len(self.started)}.txt", environment(**variables))
+        return self._start(["-m", "jmsclient", *arguments], f"output-{len(self.started)}.txt", environment(**variables))
 
     def run_script(self, name: str, text: str) -> RunningCommand:
         """Save a Python script and start it in the background."""
-        command = [sys.executable, "-W", "error", str(self.write(f"{name}.py", text))]
-        return self._start(command, f"output-{name}.txt", environment())
+        return self._start([str(self.write(f"{name}.py", text))], f"output-{name}.txt", environment())
 
-    def _start(self, command: list[str], output: str, variables: dict[str, str]) -> RunningCommand:
+    def _start(self, arguments: list[str], output: str, variables: dict[str, str]) -> RunningCommand:
         with (self.folder / output).open("wb") as file:
             options = {"cwd": self.folder, "stdout": file, "stderr": file}
             if sys.platform == "win32":
-                process, lifeline = spawn(command, variables, **options)
+                process, lifeline = spawn([*PYTHON, *arguments], variables, **options)
+            elif self.forks:
+                streams = [Path(os.devnull), self.folder / output, self.folder / output]
+                process, lifeline = ForkedProcess(arguments, self.folder, variables, streams), None
             else:
-                process, lifeline = subprocess.Popen(command, env=variables, **options), None
+                process, lifeline = subprocess.Popen([*PYTHON, *arguments], env=variables, **options), None
         running = RunningCommand(process, self.folder / output, lifeline)
         self.started.append(running)
         return running
@@ -127,8 +132,10 @@ class CommandLine:
 
 
 @pytest.fixture
-def jmsclient(tmp_path: Path) -> Iterator[CommandLine]:
-    commands = CommandLine(tmp_path)
+def jmsclient(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[CommandLine]:
+    """Yield a command line. The `slow` and `real` tests start new interpreters, so they also cover a program's startup and exit."""
+    is_quick = not any(map(request.node.get_closest_marker, ("slow", "real")))
+    commands = CommandLine(tmp_path, forks=is_quick and sys.platform == "linux")
     yield commands
     for running in commands.started:
         if running.process.poll() is None:

@@ -1,25 +1,27 @@
 """Runs Python programs in processes that are forked from a server which has already imported the library.
 
 A short program spends most of its time on imports, and the tests run hundreds of programs. `run_python` replaces `subprocess.run`
-for them. Use `subprocess` for a program that needs input while it runs.
+for them, and `ForkedProcess` replaces `subprocess.Popen`. Use `subprocess` for a program that needs input while it runs.
 
-The server is this file, run as a program. Each line on its stdin describes a program as JSON. The server responds with the exit
-code, or with the negated number of the signal that ended the program.
+A server is this file, run as a program, and runs one program at a time. Each line on its stdin describes a program as JSON. The
+server responds with the process id, and later with the exit code or the negated number of the signal that ended the program.
 """
 
 from __future__ import annotations
 
 import atexit
+import contextlib
 import gc
 import importlib
+import io
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
 import tempfile
-import threading
-from functools import cache
+from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
 
@@ -29,7 +31,6 @@ PRELOADED_MODULES = (
     "jmsclient.selector.parsing",
     "jmsclient_embedded.transport",
     "jmsclient_embedded.attach.connector",
-    "jmsclient_embedded.attach.server",
     "jmsclient_embedded.attach.server",
 )
 PYTHON = (sys.executable, "-W", "error", "-W", "ignore:jmsclient needs the GIL")
@@ -51,32 +52,59 @@ def run_python(
         files = [Path(scratch, name) for name in ("stdin", "stdout", "stderr")]
         for file, content in zip(files, (stdin, b"", b""), strict=True):
             file.write_bytes(content)
-        code = _fork_server().run(
-            [arguments, str(folder or Path.cwd()), environment or dict(os.environ), [str(file) for file in files]]
-        )
+        process = ForkedProcess(arguments, folder or Path.cwd(), environment or dict(os.environ), files)
+        try:
+            code = process.wait(TIMEOUT)
+        finally:
+            process.kill()
+            process.wait(TIMEOUT)
         return subprocess.CompletedProcess(arguments, code, *(file.read_text(encoding="utf-8") for file in files[1:]))
 
 
-class _ForkServer:
-    """Starts the fork server and sends programs to it."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        command = [*PYTHON, __file__]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        atexit.register(self._process.communicate)
-
-    def run(self, program: object) -> int:
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        with self._lock:
-            print(json.dumps(program), file=self._process.stdin, flush=True)
-            return int(self._process.stdout.readline())
+_idle_servers: list[subprocess.Popen[bytes]] = []
 
 
-@cache
-def _fork_server() -> _ForkServer:
-    return _ForkServer()
+def _take_server() -> subprocess.Popen[bytes]:
+    """Return a fork server that runs no program, and start one if all are busy."""
+    try:
+        return _idle_servers.pop()
+    except IndexError:
+        server = subprocess.Popen([*PYTHON, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+        atexit.register(server.communicate)
+        return server
+
+
+class ForkedProcess:
+    """A running program, with the methods of `subprocess.Popen` that wait and signal. `streams` are three existing files."""
+
+    def __init__(self, arguments: Sequence[str], folder: Path, environment: dict[str, str], streams: Sequence[Path]) -> None:
+        self.args = arguments
+        self.returncode: int | None = None
+        self._server = _take_server()
+        self._server.stdin.write(json.dumps([arguments, str(folder), environment, list(map(str, streams))]).encode() + b"\n")
+        self.pid = int(self._server.stdout.readline())
+
+    def poll(self, timeout: float = 0) -> int | None:
+        if self.returncode is None:
+            poller = select.poll()
+            poller.register(self._server.stdout, select.POLLIN)
+            if poller.poll(timeout * 1000):
+                self.returncode = int(self._server.stdout.readline())
+                _idle_servers.append(self._server)
+        return self.returncode
+
+    def wait(self, timeout: float) -> int:
+        if (code := self.poll(timeout)) is None:
+            raise subprocess.TimeoutExpired(self.args, timeout)
+        return code
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
 
 
 def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
@@ -85,12 +113,8 @@ def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
         child = os.fork()
         if not child:
             return tuple(json.loads(line))
-        signal.signal(signal.SIGALRM, lambda *_, child=child: os.kill(child, signal.SIGKILL))
-        signal.alarm(TIMEOUT)
-        status = os.waitpid(child, 0)[1]
-        signal.alarm(0)
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)
-        print(os.waitstatus_to_exitcode(status), flush=True)
+        print(child, flush=True)
+        print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
     return None
 
 
@@ -100,10 +124,12 @@ def _run_program(arguments: list[str], folder: str, environment: dict[str, str],
     os.environ.clear()
     os.environ.update(environment)
     for number, path in enumerate(files):
-        opened = os.open(path, os.O_RDWR)
+        opened = os.open(path, os.O_RDWR | os.O_APPEND)
         os.dup2(opened, number)
         os.close(opened)
     sys.stdin = os.fdopen(0, encoding="utf-8", closefd=False)
+    if environment.get("PYTHONUNBUFFERED"):
+        sys.stdout = io.TextIOWrapper(io.FileIO(1, "w", closefd=False), encoding="utf-8", write_through=True)
     match arguments:
         case ["-c", text, *_]:
             sys.argv, sys.path[0], file = arguments[1:], "", "<string>"
