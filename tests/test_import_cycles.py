@@ -2,11 +2,10 @@
 
 import ast
 from graphlib import CycleError, TopologicalSorter
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+from tests.support.source import source_trees
 
 
 def runtime_imports(node):
@@ -24,10 +23,10 @@ def all_imports(tree):
 
 
 def find_cycle(sources, imports=runtime_imports):
-    """Return the modules of one import cycle, or an empty list. `sources` maps module names to their text."""
+    """Return the modules of one import cycle, or an empty list. `sources` maps module names to their syntax trees."""
     graph = TopologicalSorter()
-    for module, source in sources.items():
-        for statement in imports(ast.parse(source)):
+    for module, tree in sources.items():
+        for statement in imports(tree):
             names = [alias.name for alias in statement.names]
             if isinstance(statement, ast.ImportFrom):
                 assert not statement.level, f"{module}: use absolute imports"
@@ -41,30 +40,34 @@ def find_cycle(sources, imports=runtime_imports):
     return []
 
 
-def read_sources(pattern):
-    return {
-        ".".join(path.relative_to(folder).with_suffix("").parts).removesuffix(".__init__"): path.read_text(encoding="utf-8")
-        for folder in (ROOT, ROOT / "backends")
-        for path in folder.glob(pattern)
+def modules_in(package):
+    names = {
+        path.removeprefix("backends/").removesuffix(".py").removesuffix("/__init__").replace("/", "."): tree
+        for path, tree in source_trees().items()
     }
+    return {name: tree for name, tree in names.items() if name.startswith(package)}
+
+
+def parsed(sources):
+    return {name: ast.parse(text) for name, text in sources.items()}
 
 
 def test_packages_have_no_import_cycle():
-    sources = read_sources("jmsclient*/**/*.py")
+    sources = modules_in("jmsclient")
     assert {"jmsclient", "jmsclient_amqp.transport", "jmsclient_embedded.transport"} <= sources.keys()
     cycle = find_cycle(sources)
     assert not cycle, " imports ".join(cycle)
 
 
 def test_jms_has_no_import_cycle_even_for_type_checkers():
-    sources = read_sources("jmsclient/jms/**/*.py")
+    sources = modules_in("jmsclient.jms")
     assert "jmsclient.jms.core.session_core" in sources
     cycle = find_cycle(sources, all_imports)
     assert not cycle, " imports ".join(cycle)
 
 
 def test_find_cycle_can_include_type_checking_imports():
-    assert find_cycle({"app.a": "import app.b", "app.b": "if TYPE_CHECKING:\n    import app.a"}, all_imports)
+    assert find_cycle(parsed({"app.a": "import app.b", "app.b": "if TYPE_CHECKING:\n    import app.a"}), all_imports)
 
 
 @pytest.mark.parametrize(
@@ -78,4 +81,4 @@ def test_find_cycle_can_include_type_checking_imports():
     ],
 )
 def test_cycle_detection_considers_only_runtime_imports(source, cyclic):
-    assert bool(find_cycle({"app.a": "import app.b", "app.b": source})) is cyclic
+    assert bool(find_cycle(parsed({"app.a": "import app.b", "app.b": source}))) is cyclic

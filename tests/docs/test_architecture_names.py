@@ -10,13 +10,12 @@ from functools import cache
 import pytest
 
 from tests.support.docs import ROOT
+from tests.support.source import source_texts, source_trees
 
 PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 ALL_PAGES = PAGE + "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("internals.md", "writing-a-backend.md"))
 MESSAGE_PATH = PAGE[PAGE.index("## The path of a message") : PAGE.index("## Packages")]
 QUOTED = re.findall(r"`([^`\n]+)`", re.sub(r"```.*?```", "", ALL_PAGES, flags=re.DOTALL))
-SOURCES = [path for folder in ("jmsclient", "backends") for path in sorted((ROOT / folder).rglob("*.py"))]
-SOURCES.append(ROOT / "jmsclient_pytest.py")
 
 
 @cache
@@ -25,8 +24,8 @@ def names_in_the_code() -> tuple[dict[str, set[str]], set[str]]:
     members: dict[str, set[str]] = {}
     bases: dict[str, list[str]] = {}
     top_level: set[str] = set()
-    for path in SOURCES:
-        for node in ast.parse(path.read_text(encoding="utf-8")).body:
+    for tree in source_trees().values():
+        for node in tree.body:
             if isinstance(node, ast.FunctionDef | ast.ClassDef):
                 top_level.add(node.name)
             if isinstance(node, ast.ClassDef):
@@ -74,7 +73,7 @@ def test_each_call_of_the_hot_path_is_explained() -> None:
 def test_each_cited_file_exists() -> None:
     quoted = [name for name in QUOTED if re.fullmatch(r"[\w/]+\.py", name)]
     assert quoted
-    present = [f"/{path.relative_to(ROOT)}" for path in SOURCES]
+    present = [f"/{path}" for path in source_texts()]
     assert [name for name in quoted if not any(file.endswith(f"/{name}") for file in present)] == []
 
 
@@ -94,7 +93,7 @@ def test_each_class_in_the_glossary_exists() -> None:
     _, top_level = names_in_the_code()
     aliases = {
         class_members
-        for path in SOURCES
-        for class_members in re.findall(r"^(\w+): TypeAlias = ", path.read_text("utf-8"), re.MULTILINE)
+        for text in source_texts().values()
+        for class_members in re.findall(r"^(\w+): TypeAlias = ", text, re.MULTILINE)
     }
     assert [name for name in named if name not in top_level | aliases] == []

@@ -7,10 +7,10 @@ import re
 from functools import cache
 
 from tests.support.docs import ROOT
+from tests.support.source import source_trees
 
 PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}
-SOURCE_FOLDERS = ("jmsclient", "backends")
 CALLS = {"emit": 1, "emit_messages": 1, "add_event": 0, "add_messages_event": 1, "_emit_warning": 0}
 METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 """Methods that emit an event, with the position of the event's name among their arguments."""
@@ -20,8 +20,7 @@ METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 def emitted() -> dict[str, str]:
     """Map each event name to the source location that emits it. Only string literals and module constants are recognised."""
     locations: dict[str, str] = {}
-    for path in [path for folder in SOURCE_FOLDERS for path in sorted((ROOT / folder).rglob("*.py"))]:
-        tree = ast.parse(path.read_text(encoding="utf-8"))
+    for path, tree in source_trees().items():
         constants = {
             target.id: node.value.value
             for node in tree.body
@@ -39,7 +38,7 @@ def emitted() -> dict[str, str]:
             argument = node.args[positions[called]]
             name = argument.value if isinstance(argument, ast.Constant) else constants.get(getattr(argument, "id", ""))
             if isinstance(name, str):
-                locations.setdefault(name, f"{path.relative_to(ROOT)}:{node.lineno}")
+                locations.setdefault(name, f"{path}:{node.lineno}")
     return locations
 
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.source import source_trees
+
 NOT_ON_MAIN = {
     "backends/jmsclient_embedded/attach/server.py",  # runs on the socket's thread
     "backends/jmsclient_embedded/store/delivery_journal.py",  # `forget` runs on the store's thread
@@ -24,12 +24,6 @@ NOT_ON_MAIN = {
 }
 LOOPS = (ast.For, ast.While, ast.ListComp, ast.SetComp, ast.DictComp)
 FRAMES = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.GeneratorExp)
-SOURCES = [
-    path.relative_to(ROOT).as_posix()
-    for folder in ("jmsclient", "backends")
-    for path in sorted((ROOT / folder).rglob("*.py"))
-    if "testing" not in path.parts
-]
 
 
 def in_frame(node: ast.AST) -> Iterator[ast.AST]:
@@ -40,10 +34,10 @@ def in_frame(node: ast.AST) -> Iterator[ast.AST]:
             yield from in_frame(child)
 
 
-def loops_under_locks(source: str) -> list[int]:
+def loops_under_locks(tree: ast.Module) -> list[int]:
     """Return the line numbers of loops that run directly inside a `with` on a lock. Locks are recognised by name."""
     lines = []
-    for block in ast.walk(ast.parse(source)):
+    for block in ast.walk(tree):
         if isinstance(block, ast.With):
             subjects = [ast.unparse(item.context_expr) for item in block.items]
             if any(word in subject for subject in subjects for word in ("lock", "_transaction()")):
@@ -53,13 +47,14 @@ def loops_under_locks(source: str) -> list[int]:
 
 @pytest.mark.rule("IF-40")
 def test_no_loop_runs_in_a_frame_that_holds_a_lock() -> None:
-    violations = {path: lines for path in SOURCES if (lines := loops_under_locks((ROOT / path).read_text(encoding="utf-8")))}
+    trees = {path: tree for path, tree in source_trees().items() if "/testing/" not in path}
+    violations = {path: lines for path, tree in trees.items() if (lines := loops_under_locks(tree))}
     assert {path: lines for path, lines in violations.items() if path not in NOT_ON_MAIN} == {}
     assert NOT_ON_MAIN - violations.keys() == set(), "an exception that nothing needs any more"
 
 
 def test_checker_detects_loops_under_locks() -> None:
-    assert loops_under_locks("with self._lock:\n    while a:\n        b()") == [2]
-    assert loops_under_locks("with self._lock:\n    c = [b for b in a if b]") == [2]
-    assert loops_under_locks("with self._lock:\n    if a:\n        for b in a:\n            pass") == [3]
-    assert loops_under_locks("with self._lock:\n    c = sum(b for b in a)\nfor b in a:\n    pass") == []
+    assert loops_under_locks(ast.parse("with self._lock:\n    while a:\n        b()")) == [2]
+    assert loops_under_locks(ast.parse("with self._lock:\n    c = [b for b in a if b]")) == [2]
+    assert loops_under_locks(ast.parse("with self._lock:\n    if a:\n        for b in a:\n            pass")) == [3]
+    assert loops_under_locks(ast.parse("with self._lock:\n    c = sum(b for b in a)\nfor b in a:\n    pass")) == []

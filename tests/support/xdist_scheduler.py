@@ -1,4 +1,5 @@
-"""Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker.
+"""Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker, and those
+that read the parsed source.
 
 Most brokers are slow to start, and this way each normally starts only once. Redis and PostgreSQL start within a second, so each
 worker has its own.
@@ -10,7 +11,7 @@ tests. The default scheduler would repeat the fatal test, and could wait forever
 from __future__ import annotations
 
 import re
-from pathlib import Path
+from functools import cache
 
 import pytest
 from xdist.scheduler.loadfile import LoadFileScheduling
@@ -29,8 +30,7 @@ class BrokerGroupScheduling(LoadFileScheduling):
 
     def __init__(self, config: pytest.Config, log: object = None) -> None:
         super().__init__(config, log)  # type: ignore[arg-type]
-        self._with_brokers: dict[str, bool] = {}
-        self._root = config.rootpath
+        self._kind_of = cache(lambda path: self._kind((config.rootpath / path).read_text(encoding="utf-8"), path))
         self._group_by_broker = "not real" not in config.option.markexpr  # with "not real", no test needs a server
 
     def remove_node(self, node: WorkerController) -> str | None:
@@ -56,17 +56,18 @@ class BrokerGroupScheduling(LoadFileScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         path = nodeid.split("::", 1)[0]
-        if path not in self._with_brokers:
-            self._with_brokers[path] = self._group_by_broker and self._needs_a_broker(path)
-        if not self._with_brokers[path]:
-            return path
+        if (kind := self._kind_of(path)) != "broker":
+            return kind or path
         return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
 
-    def _needs_a_broker(self, path: str) -> bool:
-        text = Path(self._root, path).read_text(encoding="utf-8")
-        if "@on_all_brokers" in text:  # see tests/support/aio.py
-            return True
-        return "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
+    def _kind(self, text: str, path: str) -> str | None:
+        """Return what a file's tests share with other files: "source", "broker" or nothing."""
+        if "tests.support.source" in text:
+            return "source"
+        needs_a_broker = "@on_all_brokers" in text or (  # see tests/support/aio.py
+            "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
+        )
+        return "broker" if self._group_by_broker and needs_a_broker else None
 
 
 def _not_run(tests: dict[str, bool], without: str | None = None) -> dict[str, bool]:
