@@ -14,6 +14,7 @@ from jmsclient_amqp.codec.header import HeaderCache, absolute_expiry
 from jmsclient_amqp.codec.layout_cache import LayoutCache, MessageLayout
 from jmsclient_amqp.codec.sections import scan
 from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint
+from tests.support.random_cases import tries
 
 HEADERS = [
     b"",
@@ -68,7 +69,7 @@ def uncached_layout(raw: bytes) -> Any:
 PLAIN = message(HEADERS[2], ANNOTATIONS[1], IDS[1], (NULL, TIMES[1]), False, 2, BODIES[0])
 
 
-@settings(deadline=None, max_examples=400)
+@settings(deadline=None, max_examples=tries(400))
 @given(st.lists(MESSAGES, min_size=1, max_size=6), st.lists(st.tuples(st.integers(0, 1 << 10), st.integers(0, 255)), max_size=4))
 @example([PLAIN, message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])], [])
 def test_cached_layout_equals_freshly_scanned_layout(messages: list[bytes], changes: list[tuple[int, int]]) -> None:

@@ -15,6 +15,7 @@ from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Tra
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from tests.support.amqp.engine_pair import Pair, raw, take_output
+from tests.support.random_cases import tries
 
 SENT = 40
 CREDIT = 100_000
@@ -126,7 +127,7 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
     return data
 
 
-@settings(deadline=None, max_examples=150)
+@settings(deadline=None, max_examples=tries(150))
 @given(st.sampled_from([0, 250, (1 << 32) - 9, (1 << 31) - 4]), _MOVES, st.lists(st.integers(0, 1 << 14), max_size=12))
 def test_fast_path_equals_full_decoding_for_any_fragmentation(first_id: int, moves: list[tuple[Any, ...]], cuts: list[int]) -> None:
     data = stream(first_id, moves)

@@ -33,6 +33,7 @@ from jmsclient_amqp.engine.receiving import MAX_EXCESS_FRAMES, ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.primitives import encode_list
 from tests.support.amqp.engine_pair import Pair, raw, take_output
+from tests.support.random_cases import tries
 
 TAG = b"t"
 
@@ -275,7 +276,7 @@ def fuzz(seed: int, count: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
-    fuzz(seed, 2000)
+    fuzz(seed, tries(2000))
 
 
 @pytest.mark.slow
