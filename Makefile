@@ -27,8 +27,8 @@ KEEP ?=
 # Extra arguments for pytest, the benchmarks or the chaos run, such as `make test ARGS="tests/trigger -x"`.
 ARGS ?=
 
-# Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1, which CI sets.
-QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,-m 'not real and not slow')
+# Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
+QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
 
 .PHONY: help setup demo test check lint docs bench chaos simulate jar format clean
 
@@ -49,12 +49,12 @@ demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departure
 	@$(BIN)/jmsclient demo $(if $(SEED),--seed '$(SEED)') $(if $(BROKER),--broker '$(BROKER)') \
 		$(if $(HISTORY),--history '$(HISTORY)') $(if $(KEEP),--keep '$(KEEP)')
 
-# The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. They spend most of their
-# time waiting, so two test processes run per core.
+# The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. Some tests wait for timers
+# or other processes, so two test processes run per core.
 test: export PYTHONDONTWRITEBYTECODE :=
 test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 test: $(if $(QUICK),$(QUICK_STAMP),$(STAMP))  ## run the quick tests (no servers); JMSCLIENT_REQUIRE_REAL=1 runs all tests
-	$(BIN)/pytest --numprocesses=auto $(QUICK) $(ARGS)
+	$(BIN)/pytest --numprocesses=auto $(if $(QUICK),-m 'not real and not slow') $(ARGS)
 
 check: lint test  ## run lint and the quick tests; do this before each commit
 
@@ -63,6 +63,9 @@ lint: $(STAMP)  ## check formatting, lint rules, types and import rules
 	$(BIN)/ruff check
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+
+types-%: $(STAMP)  # check the types for another platform, such as win32 or darwin
+	$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$*
 
 docs: $(STAMP)  ## build the documentation in docs/_build/html; warnings are errors
 	$(BIN)/sphinx-build --fail-on-warning --keep-going --quiet -b html docs docs/_build/html

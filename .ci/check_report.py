@@ -3,7 +3,6 @@
 The argument is a folder with these files for each test step so far:
 
 - `STEP.log` and `STEP.xml`: the output and the JUnit report of the first run.
-- `STEP.collected`: the output of `pytest --collect-only --quiet`.
 - `STEP.again`: the JUnit report of the second run, if any test failed in the first. The Wine step leaves only this file.
 """
 
@@ -34,8 +33,8 @@ def find_problems(folder: Path) -> Iterator[str]:
     for report in folder.glob("*.xml"):
         cases = read_cases(report)
         ran = len({name_of(case) for case in cases})
-        collected = report.with_suffix(".collected").read_text(encoding="utf-8")
-        expected = int(re.findall(r"^(\d+)(?:/\d+)? tests? collected", collected, re.MULTILINE)[-1])
+        output = report.with_suffix(".log").read_text(encoding="utf-8", errors="replace")
+        expected = int(re.findall(r"^\d+ workers? \[(\d+) items?\]", output, re.MULTILINE)[0])
         if ran != expected:
             yield f"{report.stem}: {ran} of {expected} tests ran"
         if (again := report.with_suffix(".again")).exists():

@@ -55,6 +55,8 @@ settings.load_profile("unhurried")
 for area in ("amqp", "background", "connection", "consumer", "embedded", "history", "intake", "session", "transport", "trigger"):
     logger_of(area)
 
+pytest_plugins = ["tests.support.levels"]
+
 REDIS_URL = "JMSCLIENT_TEST_REDIS_URL"
 
 

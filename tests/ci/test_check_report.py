@@ -27,7 +27,7 @@ def junit(count, content=""):
     ],
 )
 def test_check_rejects_flaky_skipped_and_missing_tests(tmp_path, capsys, files, problem):
-    for name, text in {"all.log": "", "all.xml": junit(5), "all.collected": "5/9 tests collected", **files}.items():
+    for name, text in {"all.log": "4 workers [5 items]", "all.xml": junit(5), **files}.items():
         (tmp_path / name).write_text(text)
     assert check(tmp_path) == (1 if problem else 0)
     assert (problem or "") in capsys.readouterr().err

@@ -1,0 +1,87 @@
+"""Sorts the tests into levels.
+
+`make test` runs the quick tests, which are neither `real` nor `slow`. `.ci/run` adds the others, except those marked `full`, which
+are left to `.ci/run --full`. This plugin gives that marker to the tests that repeat a check. A test can also carry it directly.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import pytest
+
+QUICK = "not real and not slow"
+NO_QUICK_TESTS = re.compile(r"^pytestmark = .*\bmark\.(real|slow)\b", re.MULTILINE)
+
+VARIANTS = {
+    "broker_j": "artemis",
+    "broker-j": "artemis",
+    "classic": "artemis",
+    "rabbitmq": "rabbitmq4",
+    "rabbitmq-3": "rabbitmq-4",
+    "valkey": "redis",
+    "redis-compact": "redis",
+    "redis-switching": "redis",
+}
+"""Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
+
+ON_EVERY_VARIANT = (
+    "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[[]*-kill]",
+    "history/test_history_contract.py::*redis-compact*",
+)
+"""Patterns of tests that are not repetitions on any variant. The brokers' conformance runs are classes, so they are none either."""
+
+LONG_RUNS = (
+    # Clusters and failovers
+    "scenarios/chaos/*",
+    "history/redis/test_failover.py::*",
+    # Long runs with random kills
+    "history/test_chaos_*",
+    "scenarios/subscriptions/*",
+    # The session semantics again, on real brokers and through the asyncio API
+    "scenarios/semantics/test_broker_semantics.py::*",
+    "scenarios/semantics/test_embedded_semantics.py::test_asyncio_in_memory_*",
+    # Further clients and providers
+    "scenarios/interop/*",
+    "jvm/test_wildfly_and_qpid.py::*",
+    "benchmarks/test_bench.py::test_bench_starts_artemis_*",
+)
+"""Patterns of tests that repeat checks at a larger size, on a cluster or through another client."""
+
+
+def matches(test_id: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(test_id, f"tests/{pattern}") for pattern in patterns)
+
+
+def originals(test_id: str) -> Iterator[str]:
+    """Yield the ids of the cases that this case would repeat."""
+    function, bracket, parameters = test_id.partition("[")
+    for variant, original in VARIANTS.items():
+        replaced, count = re.subn(rf"(?<!\w){variant}(?=_url|[-\]])", original, parameters, count=1)
+        if count:
+            yield function + bracket + replaced
+
+
+def is_repetition(test_id: str, all_ids: set[str]) -> bool:
+    if matches(test_id, ON_EVERY_VARIANT):
+        return False
+    return matches(test_id, LONG_RUNS) or not all_ids.isdisjoint(originals(test_id))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Keep a quick run from importing the files that have no quick test."""
+    if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
+        return bool(NO_QUICK_TESTS.search(collection_path.read_text(encoding="utf-8"))) or None
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects by marker
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    expensive = {item.nodeid: item for item in items if item.get_closest_marker("real") or item.get_closest_marker("slow")}
+    all_ids = set(expensive)
+    for test_id, item in expensive.items():
+        if is_repetition(test_id, all_ids):
+            item.add_marker(pytest.mark.full)
