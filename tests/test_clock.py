@@ -9,6 +9,7 @@ import time
 import pytest
 
 from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeout
+from tests.support.waiting import TIMEOUT
 
 
 @pytest.mark.rule("IF-1")
@@ -59,7 +60,7 @@ def test_repeated_wakes_coalesce_into_one() -> None:
 def test_wakeup_wait_returns_false_after_timeout() -> None:
     start = time.monotonic()
     assert SYSTEM_CLOCK.wakeup().wait(0.03) is False
-    assert 0.025 <= time.monotonic() - start < 2
+    assert 0.025 <= time.monotonic() - start < TIMEOUT
 
 
 def test_wake_unblocks_waiter_in_another_thread() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,10 +13,14 @@ from jmsclient import Connection
 from jmsclient import connect as connect_public
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.events import Event, subscribe
+from jmsclient.jms.connection import connect_to
+from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock
+from jmsclient.transport.registry import parse_url
 from tests.support.embedded.client import Client, Connect
 from tests.support.embedded.invariants import check
 from tests.support.embedded.shutdown import close_broker
+from tests.support.waiting import TIMEOUT
 
 
 @pytest.fixture
@@ -61,6 +66,14 @@ def clock() -> ManualClock:
 def timed_client(connect: Connect, clock: ManualClock, url: str) -> Client:
     """Return a client of a broker that runs on the manual `clock`."""
     return connect(url, clock)
+
+
+@pytest.fixture
+def timed_connection(url: str, timed_client: Client, clock: ManualClock) -> Iterator[Connection]:
+    """Yield a connection of the public API to the broker of `timed_client`."""
+    endpoint = replace(parse_url(url), clock=clock)
+    with connect_to(endpoint, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as connection:
+        yield connection
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 
 import pytest
@@ -19,8 +18,9 @@ from jmsclient import (
     MessageConsumer,
 )
 from jmsclient.events import Event, subscribe
+from jmsclient.testing import ManualClock
 from tests.support.jms import fill, when
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, run_while_ticking, wait_until
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
@@ -278,22 +278,22 @@ def test_close_without_listener_discards_and_reports_taken_messages(connection: 
 
 
 @pytest.mark.rule("RA-19")
-def test_close_times_out_and_can_be_called_again(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
+def test_close_times_out_and_can_be_called_again(
+    clocked_connection: Connection, clock: ManualClock, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a")
     entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         entered.set()
-        proceed.wait(30)
+        proceed.wait(3 * TIMEOUT)
 
-    session = connection.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer("Q", listener=listen)
     assert entered.wait(20)
-    began = time.monotonic()
     with pytest.raises(CloseTimeout) as caught:
-        consumer.close(timeout=0.1)
+        run_while_ticking(clock, lambda: consumer.close(timeout=0.1))
     assert caught.value.listener_running
-    assert time.monotonic() - began < 5
     proceed.set()
     consumer.close()
     assert consumer.closed
@@ -325,24 +325,24 @@ def test_deliver_all_timeout_reports_remaining_message_count(connection: Connect
 
 
 def test_immediate_close_does_not_wait_for_listener(
-    connection: Connection, put: Put, remaining_messages: RemainingMessages
+    clocked_connection: Connection, put: Put, remaining_messages: RemainingMessages
 ) -> None:
     put("a")
     put("b", "c", persistent=False)
-    entered, proceed = threading.Event(), threading.Event()
+    entered, proceed, returned = threading.Event(), threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         entered.set()
-        proceed.wait(30)
+        proceed.wait(TIMEOUT)
+        returned.set()
 
-    session = connection.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer(DELIVER_ALL_QUEUE)
     fill(consumer, 3)
     consumer.listener = listen
     assert entered.wait(20)
-    began = time.monotonic()
     assert consumer.close(immediate=True) == CloseReport(0, 0, 2)
-    assert time.monotonic() - began < 5
+    assert not returned.is_set()
     proceed.set()
     wait_until(lambda: session._core.guard.serving is None)
     session.close()

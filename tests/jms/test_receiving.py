@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -19,10 +20,14 @@ from jmsclient import (
     connect,
 )
 from jmsclient.clock import SystemWakeup
+from jmsclient.jms.connection import connect_to
+from jmsclient.options import ConnectionOptions
+from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
+from jmsclient.transport.registry import parse_url
 from tests.support.jms import fill, when
-from tests.support.waiting import wait_until
+from tests.support.waiting import run_while_ticking, wait_until
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
@@ -57,11 +62,9 @@ def test_unlimited_timeout_waits_for_message(connection: Connection, put: Put, t
 
 
 @pytest.mark.parametrize("timeout", [0, 0.001])
-def test_zero_and_tiny_timeouts_return_promptly(connection: Connection, timeout: float) -> None:
-    consumer = connection.create_session().create_consumer("Q")
-    began = time.monotonic()
-    assert consumer.receive(timeout) is None
-    assert time.monotonic() - began < 5
+def test_zero_and_tiny_timeouts_return_promptly(clocked_connection: Connection, clock: ManualClock, timeout: float) -> None:
+    consumer = clocked_connection.create_session().create_consumer("Q")
+    assert run_while_ticking(clock, lambda: consumer.receive(timeout)) is None
 
 
 @pytest.mark.parametrize("prefetch", [0, 10])
@@ -191,23 +194,19 @@ def test_auto_receive_acknowledges_before_it_returns(
 @pytest.mark.rule("RA-23")
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 def test_close_wakes_a_receive(
-    url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages, target: str
+    url: str, clocked_connection: Connection, clock: ManualClock, put: Put, remaining_messages: RemainingMessages, target: str
 ) -> None:
-    from jmsclient import connect
-
-    own_connection = connect(url)
+    """The clock stands still, so neither call can end by a timeout."""
+    own_connection = connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions())
     session = own_connection.create_session()
     consumer = session.create_consumer("Q")
     result: list[Any] = []
     thread = threading.Thread(target=lambda: result.append(consumer.receive()))
     thread.start()
     wait_until(lambda: session._core.guard.active_thread)
-    began = time.monotonic()
     {"consumer": consumer, "session": session, "connection": own_connection}[target].close()
-    took = time.monotonic() - began
     thread.join(20)
     assert result == [None]
-    assert took < 5
     with pytest.raises(IllegalStateError):
         consumer.receive(0)
     put("m1")

@@ -1,9 +1,16 @@
 """Waits for a condition that another thread or process makes true."""
 
+from __future__ import annotations
+
 import asyncio
+import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from jmsclient.testing import ManualClock
 
 T = TypeVar("T")
 
@@ -27,6 +34,24 @@ async def async_wait_until(
     while not (result := condition()):
         await asyncio.sleep(next(delays))
     return result
+
+
+def run_while_ticking(clock: ManualClock, call: Callable[[], T]) -> T:
+    """Return the result of a call that waits briefly on `clock`, or raise its error.
+
+    The clock advances by a millisecond per poll, so the test fails if the call waits for more than about three seconds on it.
+    """
+    result: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            result.set_result(call())
+        except BaseException as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    wait_until(lambda: result.done() or clock.advance(0.001), message="The call still waits.")
+    return result.result()
 
 
 def _poll_delays(timeout: float, message: str | Callable[[], object]) -> Iterator[float]:

@@ -81,7 +81,7 @@ def test_receive_drops_expired_messages_once_and_honors_timeout(
     assert message.text == "lasts"
     began = time.monotonic()
     assert consumer.receive(0.5) is None
-    assert time.monotonic() - began < 5.0
+    assert time.monotonic() - began < TIMEOUT
     counters = consumer.read_ahead
     assert (counters.fetched, counters.expired, counters.released, counters.delivered) == (12, 10, 0, 2)
 

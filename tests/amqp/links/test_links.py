@@ -630,7 +630,7 @@ def test_credit_timeout_sends_nothing(peer: Peer, connect: Connect) -> None:
     start = time.monotonic()
     with pytest.raises(ResourceAllocationError, match="no credit"):
         client.send("a", "b", room=0.2)
-    assert 0.2 <= time.monotonic() - start < 5.0
+    assert 0.2 <= time.monotonic() - start < TIMEOUT
     (link,) = peer.last.links.values()
     grant(peer.last, link, 5)
     client.session.flush(client.deadline())
@@ -755,7 +755,7 @@ def test_unanswered_commit_is_in_doubt(peer: Peer, connect: Connect) -> None:
     start = time.monotonic()
     with pytest.raises(TransactionInDoubtError):
         client.session.commit(client.deadline(0.2))
-    assert time.monotonic() - start < 5.0
+    assert time.monotonic() - start < TIMEOUT
     peer.on.clear()
     client.send("b")
     client.session.commit(client.deadline())

@@ -231,11 +231,12 @@ def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue:
             producer.send(body)
     with jmsclient.connect(proxy.url, request_timeout=60.0) as connection:
         consumer = connection.create_session().create_consumer(queue)
-        proxy.slow(1 << 20)
+        proxy.slow(len(large) / (2 * TIMEOUT))
         start = time.monotonic()
         first = consumer.receive(0.2)
         assert first is None
-        assert time.monotonic() - start < 1.5
+        assert time.monotonic() - start < TIMEOUT, "the receive waited for the transfer"
+        proxy.slow(1 << 20)
         received = [consumer.receive(30) for _ in range(3)]
         assert time.monotonic() - start > 1.5, "the link was not slow"
     assert [None if message is None else message.delivery_count for message in received] in ([1, 1, 1], [-1, -1, -1])

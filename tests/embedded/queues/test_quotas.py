@@ -21,7 +21,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RETRY
 from tests.support.embedded.client import Background, Client, Connect, content
 from tests.support.embedded.invariants import check
-from tests.support.waiting import wait_until
+from tests.support.waiting import run_while_ticking, wait_until
 
 BODY = "x" * 100
 KINDS = {"messages": {"messages_maximum": 5}, "bytes": {"bytes_maximum": 500}}
@@ -59,22 +59,24 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
 # -- through the public API -----------------------------------------------------------------------------------------
 
 
-def test_send_to_full_queue_times_out_without_enqueuing(client: Client, connection: Connection, maximum: dict[str, Any]) -> None:
-    connection.administration.create_queue("q", **maximum)
-    fill(client)
-    with connection.create_session() as session:
+def test_send_to_full_queue_times_out_without_enqueuing(
+    timed_client: Client, timed_connection: Connection, clock: ManualClock, maximum: dict[str, Any]
+) -> None:
+    timed_connection.administration.create_queue("q", **maximum)
+    fill(timed_client)
+    with timed_connection.create_session() as session:
         producer = session.create_producer("q", send_timeout=0.3)
-        start = time.monotonic()
         sending = Background(lambda: producer.send("m6".ljust(100, ".")))
-        wait_for_blocked(client, 1)
-        stats = client.stats()
-        assert (stats.messages_current, stats.messages_pending, stats.messages_received) == (5, 0, 5)
+        wait_for_blocked(timed_client, 1)
+        clock.advance(0.25)
+        stats = timed_client.stats()
+        assert (stats.messages_current, stats.messages_pending, stats.messages_received, stats.blocked_senders) == (5, 0, 5, 1)
+        clock.advance(0.1)
         with pytest.raises(ResourceAllocationError):
             sending.result()
-        assert 0.25 < time.monotonic() - start < 5  # a test with a manual clock checks the exact timeout (T3)
-    consume(client)
-    assert names(client) == ["m2", "m3", "m4", "m5"]
-    assert client.stats().blocked_senders == 0
+    consume(timed_client)
+    assert names(timed_client) == ["m2", "m3", "m4", "m5"]
+    assert timed_client.stats().blocked_senders == 0
 
 
 def test_blocked_senders_are_admitted_in_fifo_order(
@@ -146,15 +148,16 @@ def test_transaction_reserves_quota_until_rollback(client: Client, connection: C
 
 
 @pytest.mark.rule("IF-31")
-def test_default_send_timeout_fails_quickly_on_full_queue(client: Client, connection: Connection) -> None:
-    client.admin.create_queue("q", messages_maximum=1)
-    fill(client, 1)
-    with connection.create_session() as session:
-        for producer in (session.create_producer("q"), session.create_producer("q", send_timeout=0)):
-            start = time.monotonic()
-            with pytest.raises(ResourceAllocationError):
-                producer.send("a")
-            assert time.monotonic() - start < 5
+def test_default_send_timeout_fails_quickly_on_full_queue(
+    timed_client: Client, timed_connection: Connection, clock: ManualClock
+) -> None:
+    timed_client.admin.create_queue("q", messages_maximum=1)
+    fill(timed_client, 1)
+    with timed_connection.create_session() as session:
+        with pytest.raises(ResourceAllocationError):
+            run_while_ticking(clock, lambda: session.create_producer("q").send("a"))
+        with pytest.raises(ResourceAllocationError):
+            session.create_producer("q", send_timeout=0).send("a")
 
 
 # -- messages that count towards a quota -----------------------------------------------------------------------------

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from jmsclient import Connection, connect
-from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Queue
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import MessageKind, PlainContent
@@ -25,6 +24,7 @@ from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.states import MessageState
 from tests.support.embedded.invariants import check, check_queue
 from tests.support.random_cases import tries
+from tests.support.waiting import run_while_ticking
 
 Client = Any
 Connect = Callable[..., Any]
@@ -292,11 +292,9 @@ def test_consumer_with_selector_leaves_other_messages_queued(connection: Connect
     assert [int(message.text or "") for message in iter(rest.receive_no_wait, None)] == [*range(5), *range(7, 20)]
 
 
-def test_receive_returns_none_when_no_message_matches(connection: Connection) -> None:
-    session = connection.create_session()
+def test_receive_returns_none_when_no_message_matches(timed_connection: Connection, clock: ManualClock) -> None:
+    session = timed_connection.create_session()
     session.create_producer("Q").send("x")
     consumer = session.create_consumer("Q", "nope = 1")
     assert consumer.receive_no_wait() is None
-    start = SYSTEM_CLOCK.monotonic()
-    assert consumer.receive(0.05) is None
-    assert SYSTEM_CLOCK.monotonic() - start < 5
+    assert run_while_ticking(clock, lambda: consumer.receive(0.05)) is None

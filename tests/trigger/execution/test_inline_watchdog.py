@@ -17,7 +17,7 @@ from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 Q = "queue:///orders"
 
@@ -62,7 +62,8 @@ def test_stop_abandons_hung_inline_handler_after_grace_period(
     pipeline = worker.triggers[Q].pipeline
     started_at = time.monotonic()
     report = worker.stop(0.3)
-    assert time.monotonic() - started_at < 5.0
+    assert time.monotonic() - started_at < TIMEOUT
+    assert not ended.is_set()
     (trigger_report,) = report.triggers
     assert (trigger_report.released, trigger_report.unfinished, report.clean) == (2, 1, False)
     assert [content.body() for content in backend.waiting(Q)] == ["1", "2", "3"]
