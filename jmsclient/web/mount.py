@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from jmsclient.errors import importing_extra
@@ -10,6 +10,8 @@ from jmsclient.worker import Worker
 from jmsclient.worker.worker import config_of
 
 if TYPE_CHECKING:
+    from starlette.applications import Starlette
+
     from jmsclient.web.console import ConsoleApplication
 
 
@@ -37,7 +39,7 @@ def console(worker: Worker, *, tokens: Mapping[str, str] | None = None, bodies: 
     return ConsoleApplication(create_service(worker, bodies=bodies), access)
 
 
-def health(worker: Worker, *, tokens: Mapping[str, str] | None = None) -> Callable[..., Awaitable[None]]:
+def health(worker: Worker, *, tokens: Mapping[str, str] | None = None) -> Starlette:
     """Create the routes `/livez`, `/readyz` and `/metrics` of `jmsclient run --http` for a worker inside an application.
 
     Args:
