@@ -22,7 +22,6 @@ from jmsclient.events import emit
 from jmsclient.trigger.declaration.binding import takes_blocking_session
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.long_runs import thread_line
-from jmsclient.trigger.execution.tasks import task_name
 from jmsclient.trigger.running import RunningTrigger
 
 EXECUTOR_THREADS = min(32, (os.cpu_count() or 1) + 4)
@@ -127,7 +126,7 @@ class LoopMonitor:
             for trigger in list(self._triggers.values())
             if trigger.declaration.loop is self._loop and trigger.calls
         ]
-        owners = [declaration for declaration in running if task_name(declaration.name) == task.get_name()]
+        owners = [declaration for declaration in running if task.get_name() == f"jmsclient-{declaration.name}-handler"]
         trigger, now = owners[0].name if owners else "", time.monotonic()
         if not running or now - self._warned_at.get(trigger, -math.inf) < WARNING_INTERVAL:
             return

@@ -32,11 +32,6 @@ STAGGERED_GROUPS = 4
 MIN_STAGGERED_GROUP_SIZE = 8
 
 
-def task_name(trigger: str) -> str:
-    """Return the name of the tasks that run a trigger's calls."""
-    return f"jmsclient-{trigger}-handler"
-
-
 class HandlerLoop:
     """Runs up to `concurrency` async calls at once, starting them in order, each in a copy of `context`.
 
@@ -56,7 +51,7 @@ class HandlerLoop:
         self._done = done
         self._slots = asyncio.Semaphore(concurrency)
         self._tasks: dict[asyncio.Task[None], Job] = {}  # keeps the tasks alive, because the event loop holds only weak references
-        self._task_name = task_name(name)
+        self._task_name = f"jmsclient-{name}-handler"  # `LoopMonitor` finds the trigger by this name
         self._started = 0
         self._ended = 0
         self._cancelled = False
