@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from jmsclient import AcknowledgeMode, ConfigurationError, Worker, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, UnsupportedFeatureError, Worker, WorkerOptions, connect
 from jmsclient.transport.contract import Outcome, Verb
 from tests.support.cli import json_lines
 from tests.support.waiting import TIMEOUT, wait_until
@@ -32,8 +32,8 @@ class Shop:
             for topic in (self.topic, self.other_topic):
                 connection.administration.create_topic(topic.removeprefix("topic:///"))
 
-    def worker(self, subscription, topic=None, **settings):
-        worker = Worker(self.url, name=subscription, history=self.history)
+    def worker(self, subscription, topic=None, client_id=None, **settings):
+        worker = Worker(self.url, name=subscription, history=self.history, options=WorkerOptions(client_id=client_id))
 
         @worker.trigger(topic or self.topic, subscription=subscription, error_destination=self.errors, **settings)
         def handle(order: str) -> None:
@@ -92,6 +92,18 @@ def test_only_unsubscribing_deletes_a_backlog(shop):
     assert "was deleted" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes")
     assert shop.connection.administration.subscriptions(shop.billing) == []
     shop.subscribe(shop.billing, topic=shop.other_topic)
+
+
+@on("artemis")
+def test_adoption_over_amqp_keeps_the_backlog(shop):
+    with connect(shop.url, client_id=shop.billing) as connection:
+        connection.create_session().create_durable_consumer(shop.topic, "billing")
+    shop.publish("1")
+    settings = {"client_id": shop.billing, "adopt": "unshared"}
+    with pytest.raises(UnsupportedFeatureError, match="no_local cannot be verified"):
+        shop.subscribe("billing", no_local=True, **settings)
+    with shop.worker("billing", **settings), shop.expecting(("billing", "1")):
+        pass
 
 
 @on("embedded")

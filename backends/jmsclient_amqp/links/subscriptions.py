@@ -6,7 +6,7 @@ The classes run on the I/O thread.
 from __future__ import annotations
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import IllegalStateError, InvalidDestinationError, JmsClientError
+from jmsclient.errors import IllegalStateError, InvalidDestinationError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient.transport.subscriptions import definition_changed, describe_definition
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
@@ -21,6 +21,8 @@ from jmsclient_amqp.primitives import symbols
 
 def check_definition(context: AmqpContext, session: LinkSession, spec: ReceiverSpec, deadline: float | None) -> None:
     """Raise ConfigurationError if attaching to a durable subscription would make the broker replace it. Blocks."""
+    if spec.no_local:  # Artemis reports this filter as a part of the selector
+        raise UnsupportedFeatureError(f"subscription {spec.name!r}: no_local cannot be verified over AMQP; use a Java client")
 
     def begin(future: SignalSafeFuture[Source | None], source: Source | None) -> None:
         if context.link_names.is_open(str(spec.name)):  # a broker does not replace a subscription that has a consumer
