@@ -3,8 +3,7 @@
 import json
 import logging
 import sqlite3
-from contextlib import ExitStack
-from dataclasses import replace
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from uuid import uuid4
 
@@ -12,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 import jmsclient
-from jmsclient import ConfigurationError, Worker, WorkerOptions
+from jmsclient import ConfigurationError, Queue, Worker, WorkerOptions
 from jmsclient.cli import config
 from jmsclient.errors import HistorySetupError
 from jmsclient.events import subscribe
@@ -20,6 +19,7 @@ from jmsclient.history import SqlHistory, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.outbox import Outbox
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.worker import namespaces
 from tests.support.waiting import wait_until
 
@@ -151,20 +151,25 @@ def test_services_that_skip_nothing_are_only_warned(service, history, events, fi
 
 
 @pytest.mark.parametrize(
-    ("changes", "collides"),
+    ("stream", "trigger", "subscription", "is_refused"),
     [
-        ({}, True),
-        ({"trigger": "ship"}, True),
-        ({"subscription": "shipping"}, True),
-        ({"trigger": "ship", "subscription": "shipping"}, False),
-        ({"address": "queue:///other"}, False),
+        ("events", "bill", None, True),
+        ("events", "bill", "shipping", True),
+        ("events", "ship", "main", True),
+        ("events", "ship", "shipping", False),
+        ("parcels", "bill", "main", False),
     ],
 )
-def test_stream_collides_by_trigger_or_position(changes, collides):
-    stream = namespaces.AnnouncedSource(
-        address="queue:///events", is_stream=True, trigger="bill", selector=None, subscription="main", client_id=None
-    )
-    assert stream.collides_with(replace(stream, **changes)) is collides
+def test_stream_is_refused_for_a_shared_trigger_or_position(history, stack, stream, trigger, subscription, is_refused):
+    def guard(worker, stream, offset, **settings):
+        declaration = Declaration(destination=Queue(stream, offset=offset), function=lambda: None, history=history(), **settings)
+        guard = namespaces.NamespaceGuard(worker, [declaration], None)
+        stack.callback(guard.stop)
+        return guard
+
+    guard("billing", "events", "first", name="bill", subscription="main").start()
+    with pytest.raises(ConfigurationError, match="also consumes events") if is_refused else nullcontext():
+        guard("shipping", stream, "next", name=trigger, subscription=subscription).start()
 
 
 def test_subscription_of_a_stopped_service_names_the_namespace_remedy(service, history):
