@@ -24,6 +24,7 @@ from typing import Any
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, ConsumerOptions, IllegalStateError, Message, MessageConsumer, connect
+from tests.support.random_cases import tries
 from tests.support.waiting import TIMEOUT
 
 RUNS = {mode: 1000 if mode is AcknowledgeMode.AUTO else 150 for mode in AcknowledgeMode}
@@ -169,7 +170,7 @@ def test_random_calls_from_four_threads_neither_hang_nor_lose_messages(url: str,
     fixed_seed = os.environ.get("SEED")
     first = int(fixed_seed) if fixed_seed else secrets.randbits(32)
     with connect(url) as connection:
-        for seed in range(first, first + (1 if fixed_seed else RUNS[mode])):
+        for seed in range(first, first + (1 if fixed_seed else tries(RUNS[mode]))):
             run = Run(connection, mode, seed)
             try:
                 run.execute()

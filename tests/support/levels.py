@@ -29,31 +29,44 @@ VARIANTS = {
 """Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
 
 ON_EVERY_VARIANT = (
-    "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[[]*-kill]",
-    "history/test_history_contract.py::*redis-compact*",
+    "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
+    "history/test_history_contract.py::*[redis-compact*",
 )
-"""Patterns of tests that are not repetitions on any variant. The brokers' conformance runs are classes, so they are none either."""
+"""Patterns of tests that run on every variant, as the brokers' conformance classes do. `*` is the only wildcard."""
 
 LONG_RUNS = (
-    # Clusters and failovers
-    "scenarios/chaos/*",
+    # Clusters
     "history/redis/test_failover.py::*",
-    # Long runs with random kills
+    "scenarios/chaos/*",
+    # Long runs of kills, restarts and cancellations
+    "aio/test_cancellation.py::test_random_cancellations_*[10000-*",
+    "amqp/engine/test_protocol_violations.py::test_long_fuzz_run_*",
+    "amqp/test_reconnecting.py::*[3]",
+    "cli/test_demo.py::test_every_departure_*",
+    "history/sql/test_chaos.py::*",
     "history/test_chaos_*",
+    "history/test_concurrent_claims.py::*_ten_processes_*-take_over]",
+    "jvm/test_providers.py::test_demo_*",
+    "jvm/test_providers.py::test_orderly_stops_*[open*",
+    "operations/test_demo_console.py::*",
+    "scenarios/formats/test_kills.py::*-page]",
     "scenarios/subscriptions/*",
-    # The session semantics again, on real brokers and through the asyncio API
+    # The same checks through another API, client or provider
+    "amqp/probing/test_probe.py::test_probe_results_match_*",
+    "jvm/test_providers.py::test_kills_and_restarts_*[openwire]",
+    "jvm/test_wildfly_and_qpid.py::*",
+    "scenarios/interop/*",
     "scenarios/semantics/test_broker_semantics.py::*",
     "scenarios/semantics/test_embedded_semantics.py::test_asyncio_in_memory_*",
-    # Further clients and providers
-    "scenarios/interop/*",
-    "jvm/test_wildfly_and_qpid.py::*",
+    # Every benchmark, once
+    "benchmarks/test_bench.py::test_bench_prints_table_*",
     "benchmarks/test_bench.py::test_bench_starts_artemis_*",
 )
 """Patterns of tests that repeat checks at a larger size, on a cluster or through another client."""
 
 
 def matches(test_id: str, patterns: tuple[str, ...]) -> bool:
-    return any(fnmatchcase(test_id, f"tests/{pattern}") for pattern in patterns)
+    return any(fnmatchcase(test_id, f"tests/{pattern}".replace("[", "[[]")) for pattern in patterns)
 
 
 def originals(test_id: str) -> Iterator[str]:

@@ -1,10 +1,10 @@
-"""Scales the number of random test cases. All cases run with JMSCLIENT_REQUIRE_REAL=1, as in CI, and otherwise a fifth of them."""
+"""Scales the number of random test cases. All cases run with JMSCLIENT_TEST_FULL=1, as in `.ci/run --full`, and otherwise a fifth."""
 
 from __future__ import annotations
 
 import os
 
-SHARE = 1.0 if os.environ.get("JMSCLIENT_REQUIRE_REAL") == "1" else 0.2
+SHARE = 1.0 if os.environ.get("JMSCLIENT_TEST_FULL") == "1" else 0.2
 
 
 def tries(full: int) -> int:
