@@ -43,7 +43,7 @@ selection=(
     test_bad_input.py test_empty_results.py test_history.py test_in_doubt_bulk.py test_output.py test_send.py test_send_lines.py
     drop_needs_confirmation concurrency_option_overrides reload_lets_the_handler_finish
     # Starlette, uvicorn, FastAPI, aiohttp, Prometheus and OpenTelemetry
-    test_server.py test_frameworks.py test_metrics.py test_tracing.py
+    test_server.py test_mount.py test_frameworks.py test_metrics.py test_tracing.py
     # jmespath, pydantic and msgspec
     test_order_by_expressions.py test_typed_bodies.py
     # Redis
@@ -60,4 +60,6 @@ printf -v expression '(%s) or ' "${selection[@]}"
 
 # A missing server fails the tests instead of skipping them. Byte code is cached, because the tests start many Python processes.
 export JMSCLIENT_REQUIRE_REAL=1 PYTHONDONTWRITEBYTECODE=
-exec "$venv/bin/pytest" --numprocesses=2 -o cache_dir="$venv/pytest-cache" -m 'not full' -k "${expression% or }" "${folders[@]}" "$@"
+# Old releases use deprecated names of their own dependencies, which are the newest.
+exec "$venv/bin/pytest" --numprocesses=2 -o cache_dir="$venv/pytest-cache" -W ignore::DeprecationWarning \
+    -m 'not full' -k "${expression% or }" "${folders[@]}" "$@"
