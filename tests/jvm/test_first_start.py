@@ -48,8 +48,9 @@ class Machine:
             (tools / name).symlink_to(need(program))
         variables = {name: value for name, value in environment().items() if not name.startswith(("JAVA", "CLASSPATH", "PYTHON"))}
         variables |= {"PATH": f"{self.prefix / 'bin'}{os.pathsep}{tools}", "MAMBA_ALWAYS_YES": "true"}
+        variables["MAVEN_OPTS"] = f"-XX:TieredStopAtLevel=1 {variables.get('MAVEN_OPTS', '')}"
         if SYSTEM_TRUST_STORE.exists():  # a company's mirror may have a certificate that only the system trusts
-            variables.setdefault("MAVEN_OPTS", f"-Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE}")
+            variables["MAVEN_OPTS"] = f"-Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE} {variables['MAVEN_OPTS']}"
         self.variables = variables
         self.run(f"conda create -p {self.prefix} -c conda-forge python=3.13 pip")
         self.variables["CONDA_PREFIX"] = str(self.prefix)
