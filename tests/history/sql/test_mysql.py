@@ -40,7 +40,8 @@ from tests.support.waiting import TIMEOUT, wait_until
 pytestmark = pytest.mark.real
 ORDERS = "queue:///orders"
 LAX = "SET sql_mode = 'NO_BACKSLASH_ESCAPES,ANSI_QUOTES'"
-SESSION = "SELECT @@wait_timeout, @@innodb_lock_wait_timeout, @@lock_wait_timeout, @@autocommit, RELEASE_ALL_LOCKS()"
+SESSION = "SELECT @@wait_timeout, @@innodb_lock_wait_timeout, @@lock_wait_timeout, @@autocommit, RELEASE_ALL_LOCKS(), {}"
+SETTINGS = "@@completion_type, @@sql_mode, @@sql_safe_updates, @@sql_select_limit"
 
 
 @pytest.fixture(scope="module")
@@ -198,8 +199,10 @@ def test_engine_gets_its_connections_back_unchanged(url):
 
     def session():
         with engine.connect() as connection:
-            return connection.exec_driver_sql(SESSION).one()
+            return connection.exec_driver_sql(SESSION.format(SETTINGS)).one()
 
+    with engine.connect() as connection:
+        connection.exec_driver_sql("SET completion_type = 'CHAIN', sql_mode = '', sql_safe_updates = 1")
     before = session()
     with SqlHistory(engine, namespace=uuid4().hex) as history:
         history.claim(ORDERS, "1", token="mine")

@@ -3,6 +3,7 @@
 
 Writers lock an entry by inserting an expired row for it, or by locking its row if it has one. Every write finds its rows by their
 whole primary key. It therefore locks no range, and never waits for the uncommitted outbox messages of the application.
+An empty text is written x'', because MariaDB's mode EMPTY_STRING_IS_NULL turns '' into NULL.
 """
 
 from __future__ import annotations
@@ -51,23 +52,32 @@ _COMPLETE = statements.COMPLETE_OWN.format(time=_NOW)
 # At REPEATABLE READ, a handler's transaction reads the current version of a row only after it has changed that row.
 _LOCK = f"""INSERT INTO jmsclient_entries ({_KEY_COLUMNS}, revision, state, token, fencing_token, attempt, started_at, updated_at,
     expires_at, copies, version) VALUES {{}} ON DUPLICATE KEY UPDATE revision = revision + VALUES(revision)"""
-_EXPIRED_ROW = f"(?, ?, ?, ?, ?, 'completed', '', 0, 0, 0, 0, 0, 0, {VERSION})"
+_EXPIRED_ROW = f"(?, ?, ?, ?, ?, 'completed', x'', 0, 0, 0, 0, 0, 0, {VERSION})"
 _ENTRY_ROW = f"({', '.join('?' * 23)})"
-_LOCK_QUEUE = "INSERT INTO jmsclient_outbox_leases VALUES (?, ?, ?, '', 0) ON DUPLICATE KEY UPDATE owner = owner"
+_LOCK_QUEUE = "INSERT INTO jmsclient_outbox_leases VALUES (?, ?, ?, x'', 0) ON DUPLICATE KEY UPDATE owner = owner"
 _QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
+_TABLES = "FROM information_schema.tables AS t WHERE table_schema = DATABASE()"
 # UUID_SHORT contains the time at which the server started. MariaDB ignores the comment, because it has no server UUID.
-_READ_MARK = """SELECT @@timestamp, clock_offset, boot_id, CONCAT_WS('/', @@server_id /*!80000 , @@server_uuid */), @@read_only,
-        (UUID_SHORT() >> 24) & 0xFFFFFFFF, @@innodb_flush_log_at_trx_commit, (SELECT UNIX_TIMESTAMP(create_time)
-        FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'jmsclient_clock')
+_READ_MARK = f"""SELECT @@timestamp, clock_offset, boot_id, CONCAT_WS('/', @@server_id /*!80000 , @@server_uuid */), @@read_only,
+        (UUID_SHORT() >> 24) & 0xFFFFFFFF, @@innodb_flush_log_at_trx_commit, @@log_bin AND @@sync_binlog <> 1,
+        (SELECT UNIX_TIMESTAMP(create_time) {_TABLES} AND table_name = 'jmsclient_clock')
     FROM (SELECT 1) AS one LEFT JOIN (
         SELECT * FROM jmsclient_clock WHERE clock_offset > 0 ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
-_TABLES = "FROM information_schema.tables AS t WHERE table_schema = DATABASE()"
 _WITHOUT_TRANSACTIONS = f"""SELECT table_name, engine {_TABLES}
     AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO') ORDER BY 1"""
 _UNDO = "_jmsclient_undo"
 """The attribute of a driver connection that holds the assignments with which `reset` restores its session, by variable."""
 _MAX_LISTED_TABLES = 5
-_DUPLICATE_KEY, _SIGNALLED = 1062, 1644
+_SYNTAX_ERROR, _DUPLICATE_KEY, _IN_TRANSACTION, _SIGNALLED = 1064, 1062, 1568, 1644
+_OLDEST_VERSIONS = {"MySQL": (5, 7), "MariaDB": (10, 2)}
+_COMMIT = "COMMIT AND NO CHAIN"
+_PLAIN_SESSION: dict[str, int | str] = {
+    "completion_type": "'NO_CHAIN'",
+    "sql_mode": "'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'",
+    "sql_safe_updates": 0,
+    "sql_select_limit": 2**63,
+}
+"""The settings that the history's own transactions need, whatever the server's defaults."""
 
 
 class MysqlDialect(Dialect):
@@ -92,17 +102,19 @@ class MysqlDialect(Dialect):
         return list(tables.OUTBOX)
 
     def table_bytes(self, connection: Any, table: str) -> int:
-        run(connection, "/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the size for a day
-        query = (
-            "SELECT data_length + index_length FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = ?"
-        )
-        return int(run(connection, query, (table,)).rows[0][0])
+        return int(_table_status(connection, table, "data_length + index_length"))
 
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         existing = {name for (name,) in run(connection, f"SELECT table_name {_TABLES}").rows}
         return any(tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
 
     def check(self, connection: Any) -> None:
+        [(version,)] = run(connection, "SELECT VERSION()").rows
+        product = "MariaDB" if "MariaDB" in version else "MySQL"
+        if tuple(map(int, re.findall(r"\d+", version)[:2])) < (oldest := _OLDEST_VERSIONS[product]):
+            raise HistorySetupError(
+                f"the history's database is {product} {version}; upgrade it to {oldest[0]}.{oldest[1]} or later"
+            )
         engines = dict(run(connection, _WITHOUT_TRANSACTIONS).rows)
         for table, engine in engines.items():
             if table.startswith("jmsclient_"):
@@ -120,8 +132,16 @@ class MysqlDialect(Dialect):
 
     def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
         limit, idle_limit = math.ceil(seconds), math.ceil(seconds + TIMEOUT_MARGIN)
-        run(connection, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        return [_set_until_reset(connection, innodb_lock_wait_timeout=limit, lock_wait_timeout=limit, wait_timeout=idle_limit)]
+        isolate = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+        try:
+            run(connection, isolate)
+        except errors_of(connection) as error:
+            if mysql_error_number(error) != _IN_TRANSACTION:
+                raise
+            # With completion_type=CHAIN, the end of a handler's or the application's transaction has begun an empty one.
+            _run_after(connection, ["ROLLBACK AND NO CHAIN"], isolate)
+        limits = {"innodb_lock_wait_timeout": limit, "lock_wait_timeout": limit, "wait_timeout": idle_limit}
+        return [_set_until_reset(connection, **limits, **_PLAIN_SESSION)]
 
     def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
         _undo_of(connection)["label"] = _RELEASE_LABEL
@@ -174,7 +194,7 @@ class MysqlDialect(Dialect):
         limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
         insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
         try:
-            [(fencing_token,)] = run(raw, _block(insert, "COMMIT", "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
+            [(fencing_token,)] = run(raw, _block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
         except errors_of(raw) as error:
             if mysql_error_number(error) != _DUPLICATE_KEY:
                 raise
@@ -188,7 +208,7 @@ class MysqlDialect(Dialect):
         rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
         updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
         try:
-            run(raw, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, "COMMIT", f"SET {_RELEASE_LABEL}"), _flatten(rows))
+            run(raw, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
         except errors_of(raw) as error:
             if mysql_error_number(error) != _SIGNALLED:
                 raise
@@ -233,20 +253,26 @@ class MysqlDialect(Dialect):
 
     def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
         [row] = _run_after(connection, preamble, _READ_MARK).rows
-        now, number, mark_json, server_id, read_only, started_at, flush_mode, created_at = row
+        now, number, mark_json, server_id, read_only, started_at, flush_mode, has_lazy_binlog, created_at = row
+        # Recovery rolls back a commit that the binary log lacks. Only MariaDB's mode 3 flushes the commit itself.
+        is_durable = flush_mode == 3 or (flush_mode == 1 and not has_lazy_binlog)
         server = marks.ServerState(
             database=str(created_at),
             timeline=None if read_only not in (0, "OFF") else server_id,
             started_at=float(started_at),
             recovered_to=str(started_at),  # the server does not tell whether it had crashed
             table_file=0,
-            durability=marks.ON_DISK if flush_mode in (1, 3) else marks.NOT_DURABLE,
+            durability=marks.ON_DISK if is_durable else marks.NOT_DURABLE,
             standbys=[],
         )
-        return float(now), server, marks.parse_mark(number, mark_json)
+        mark = marks.parse_mark(number, mark_json)
+        if mark is not None and _was_only_rebuilt(connection, mark.server, server):
+            # The differing `table_file` has the mark written again, with the new creation time.
+            mark = replace(mark, server=replace(mark.server, database=server.database, table_file=-1))
+        return float(now), server, mark
 
     def lock_marks(self, connection: Any) -> None:
-        run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, '') ON DUPLICATE KEY UPDATE boot_id = ''")
+        run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, x'') ON DUPLICATE KEY UPDATE boot_id = x''")
 
     def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
         run(connection, _LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
@@ -265,12 +291,22 @@ class MysqlDialect(Dialect):
         action, _, condition = statement.partition(" WHERE ")
         action_values, condition_values = values[: action.count("?")], values[action.count("?") :]
         rows = self.run_indexed(connection, f"SELECT id FROM jmsclient_outbox WHERE {condition}", condition_values, index).rows
-        if rows:
-            # The join looks up each id. For `id IN (…)`, MySQL may scan and lock the whole table while it is small.
-            ids = f"JSON_TABLE('{[row[0] for row in rows]}', '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS ids"
-            join = f"{ids} STRAIGHT_JOIN jmsclient_outbox AS o FORCE INDEX (PRIMARY) ON o.id = ids.wanted"
-            run(connection, action.replace("jmsclient_outbox", join).replace("DELETE", "DELETE o"), action_values)
-        return Result((), len(rows))
+        # The join looks up each id. For `id IN (…)`, MySQL may scan and lock the whole table while it is small.
+        join = "{} AS ids STRAIGHT_JOIN jmsclient_outbox AS o FORCE INDEX (PRIMARY) ON o.id = ids.wanted"
+        write, ids = action.replace("jmsclient_outbox", join).replace("DELETE", "DELETE o"), [row[0] for row in rows]
+        try:
+            if ids:
+                run(connection, write.format(f"JSON_TABLE('{ids}', '$[*]' COLUMNS (wanted BIGINT PATH '$'))"), action_values)
+        except errors_of(connection) as error:
+            if mysql_error_number(error) != _SYNTAX_ERROR:
+                raise
+            for part in _parts(ids):  # a server without JSON_TABLE
+                run(
+                    connection,
+                    write.format(f"(SELECT {' UNION ALL SELECT '.join(f'{id_} AS wanted' for id_ in part)})"),
+                    action_values,
+                )
+        return Result((), len(ids))
 
     def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
         # Seek once per value from here, because MySQL scans the index for a range that depends on an outer query.
@@ -290,6 +326,21 @@ class MysqlDialect(Dialect):
 
 
 _RELEASE_LABEL = "@jmsclient_label = RELEASE_LOCK(@jmsclient_label)"
+
+
+def _table_status(connection: Any, table: str, expression: str) -> Any:
+    run(connection, "/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the status for a day
+    return run(connection, f"SELECT {expression} {_TABLES} AND table_name = ?", (table,)).rows[0][0]
+
+
+def _was_only_rebuilt(connection: Any, marked: marks.ServerState, server: marks.ServerState) -> bool:
+    """Return whether the table of marks has a new creation time because of OPTIMIZE or ALTER TABLE, and not of a restore.
+
+    A restore inserts rows after it has created the table. The server remembers the time of that write until it restarts.
+    """
+    if marked.database == server.database or marked.started_at != server.started_at:
+        return False
+    return bool(_table_status(connection, "jmsclient_clock", "update_time IS NULL OR update_time < create_time"))
 
 
 def _has_blocks(connection: Any) -> bool:
@@ -320,13 +371,16 @@ def _completion_values(key: Key, completion: Complete, clock: StoreClock) -> tup
     return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 
 
-def _set_until_reset(connection: Any, **settings: int) -> str:
+def _set_until_reset(connection: Any, **settings: int | str) -> str:
     """Return a statement that changes session variables, and note how to restore them. MySQL has no SET LOCAL."""
     assignments = []
     for name, value in settings.items():
         saved = f"@jmsclient_{name}"
-        _undo_of(connection)[name] = f"SESSION {name} = CAST(COALESCE({saved}, @@{name}) AS UNSIGNED), {saved} = NULL"
-        assignments.append(f"{saved} = COALESCE({saved}, @@{name}), SESSION {name} = {value}")
+        original = (
+            f"COALESCE({saved}, @@{name})" if isinstance(value, str) else f"CAST(COALESCE({saved}, @@{name} + 0) AS UNSIGNED)"
+        )
+        _undo_of(connection)[name] = f"SESSION {name} = {original}, {saved} = NULL"
+        assignments.append(f"{saved} = {original}, SESSION {name} = {value}")
     return f"SET {', '.join(assignments)}"
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from functools import cache
+import socket
+import ssl
+from contextlib import ExitStack
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -14,6 +16,8 @@ CONNECT_TIMEOUT = 2
 _FORM = "the URL is invalid; expected mysql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"
 _TEXTS = ("user", "password", "unix_socket", "charset", "init_command", "ssl_ca", "ssl_cert", "ssl_key", "ssl_key_password")
 _FLAGS = ("ssl_verify_cert", "ssl_verify_identity", "ssl_disabled")
+_TLS_OPTIONS = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_verify_cert")
+_GREETING = re.compile(rb".{4}\x0a[^\0]*\0.{13}(?P<capabilities>..)", re.DOTALL)
 
 
 def parse(url: str) -> dict[str, Any]:
@@ -34,37 +38,45 @@ def parse(url: str) -> dict[str, Any]:
     if settings.get("ssl_verify_identity") and not settings.get("ssl_ca"):  # PyMySQL would ignore the option
         raise ValueError("the option ssl_verify_identity needs ssl_ca, the file of the certificate authority")
     if settings.get("ssl_ca"):  # PyMySQL would accept any certificate
+        if settings.get("ssl_disabled"):
+            raise ValueError("the option ssl_ca requires TLS, which ssl_disabled turns off; remove one of them")
         settings.setdefault("ssl_verify_cert", True)
         settings.setdefault("ssl_verify_identity", settings["ssl_verify_cert"])
     return settings | {"password": settings["password"].encode()}  # PyMySQL would encode it as Latin-1
 
 
 def connect(settings: dict[str, Any]) -> Any:
-    """Open a connection with the settings that `parse` has returned."""
-    # PyMySQL's connect timeout does not cover the login. A handler's statements must not have a timeout.
-    connection = _connection_class()(**settings, read_timeout=settings["connect_timeout"])
-    connection._read_timeout = None
+    """Open a connection with the settings that `parse` has returned. It uses TLS if the server offers it."""
+    import pymysql
+
+    if settings.get("unix_socket"):
+        return pymysql.connect(**settings)
+    with ExitStack() as on_failure:
+        try:
+            server = socket.create_connection((settings["host"], settings["port"]), settings["connect_timeout"])
+            on_failure.callback(server.close)
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            greeting = _GREETING.match(server.recv(1024, socket.MSG_PEEK))  # PyMySQL's timeout does not cover this wait
+        except OSError as error:
+            raise pymysql.OperationalError(2003, f"Can't connect to MySQL server on {settings['host']!r} ({error})") from error
+        server.settimeout(None)
+        offers_tls = greeting and int.from_bytes(greeting["capabilities"], "little") & pymysql.constants.CLIENT.SSL
+        if any(map(settings.get, _TLS_OPTIONS)):
+            if not (offers_tls or settings.get("ssl_disabled")) and pymysql.VERSION < (1, 2):  # it would log in without TLS
+                raise pymysql.OperationalError(2026, "SSL is required but the server doesn't support it")
+        elif greeting:  # PyMySQL's own context would load the system's certificates, which takes a tenth of a second
+            settings = settings | ({"ssl": _unverified_context()} if offers_tls else {"ssl_disabled": True})
+        connection = pymysql.connect(**settings, defer_connect=True)
+        connection.connect(server)
+        on_failure.pop_all()
     return connection
 
 
-@cache
-def _connection_class() -> Any:
-    import pymysql
-
-    driver_class: Any = pymysql.connections.Connection
-    contexts: list[Any] = []
-
-    class PymysqlConnection(driver_class):  # type: ignore[misc]
-        """A PyMySQL connection that reuses the default TLS context, because creating one takes a tenth of a second."""
-
-        def _create_ssl_ctx(self, options: Any) -> Any:
-            if options:
-                return super()._create_ssl_ctx(options)
-            if not contexts:
-                contexts.append(super()._create_ssl_ctx(options))
-            return contexts[0]
-
-    return PymysqlConnection
+def _unverified_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
 
 
 def _convert(name: str, text: str) -> Any:
