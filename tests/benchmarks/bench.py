@@ -23,6 +23,7 @@ import bench_console
 import bench_durable
 import bench_embedded
 import bench_frameworks
+import bench_inbox
 import bench_jvm
 import bench_outbox
 import bench_selector
@@ -50,6 +51,7 @@ MODULES = (
     bench_sql,
     bench_outbox,
     bench_frameworks,
+    bench_inbox,
     bench_console,
     bench_amqp,
     bench_artemis,

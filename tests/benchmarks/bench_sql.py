@@ -35,7 +35,7 @@ PLACEHOLDER = {"PostgreSQL": "%s", "MariaDB": "%s", "SQLite": "?"}
 
 
 @cache
-def _server(fsync: str) -> str:
+def postgresql_url(fsync: str) -> str:
     if (programs := postgresql_programs()) is None:
         raise BenchmarkSkipped("PostgreSQL is not installed")
     server = PostgresqlServer(programs, fsync=fsync)
@@ -60,7 +60,9 @@ def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
         if sqlite:
             connect = partial(sqlite3.connect, Path(folder, "shop.db"), timeout=60)
         else:
-            connect = partial(mariadb.connect, _mariadb()) if engine == "MariaDB" else partial(psycopg.connect, _server(fsync))
+            connect = (
+                partial(mariadb.connect, _mariadb()) if engine == "MariaDB" else partial(psycopg.connect, postgresql_url(fsync))
+            )
         with closing(connect()) as connection, closing(connection.cursor()) as cursor:
             drop = "DROP TABLE IF EXISTS inbox, orders, jmsclient_entries, jmsclient_clock"
             cursor.execute("PRAGMA journal_mode = WAL" if sqlite else drop)
@@ -154,7 +156,7 @@ def by_hand(engine: str, concurrency: int, size: Size) -> float:
 def in_async_transaction(concurrency: int, size: Size) -> float:
     with _database("PostgreSQL"):
         insert = "INSERT INTO orders VALUES (%s)"
-        return _worker_rate(open_history(_server("on")), messages(size) // 2, concurrency, insert, is_async=True)
+        return _worker_rate(open_history(postgresql_url("on")), messages(size) // 2, concurrency, insert, is_async=True)
 
 
 def by_hand_async(concurrency: int, size: Size) -> float:
@@ -162,7 +164,7 @@ def by_hand_async(concurrency: int, size: Size) -> float:
     number = messages(size) // 2
 
     async def loop(first: int) -> float:
-        async with await psycopg.AsyncConnection.connect(_server("on")) as connection:
+        async with await psycopg.AsyncConnection.connect(postgresql_url("on")) as connection:
             for index in range(first, number, concurrency):
                 if (await connection.execute("INSERT INTO inbox VALUES (%s) ON CONFLICT DO NOTHING", (str(index),))).rowcount:
                     await connection.execute("INSERT INTO orders VALUES (%s)", (BODY,))
