@@ -9,12 +9,14 @@ Rules: TR-48.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any
 
+from jmsclient.history.failures import is_ended_transaction
 from jmsclient.trigger.declaration.binding import BatchCall
 from jmsclient.trigger.delivery import Delivery, PendingMessage
+from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -27,20 +29,25 @@ SendRequests = list[tuple[str, PendingMessage]]
 class WorkBatch:
     """The messages of one batch handler call, which share one `CallRecord`."""
 
-    __slots__ = ("call", "items")
+    __slots__ = ("call", "items", "unreadable")
 
     def __init__(self, items: list[WorkItem], call: CallRecord) -> None:
         self.items = items
         self.call = call
+        self.unreadable: Mapping[str, BaseException] = {}
+        """The errors of the messages that the handler did not get, by token."""
         for item in items:
             item.call = call
 
     def split(self) -> list[WorkItem | WorkBatch]:
         """Split off each message that failed individually, with its own call record.
 
-        Return those messages and the batch of the remaining ones, in message order.
+        Return those messages and the batch of the remaining ones, in message order. If the transaction was lost or ended by the
+        handler, the errors that it passed to `Delivery.fail` do not count.
         """
-        errors = self.call.message_errors
+        error = self.call.error
+        fails_as_a_whole = isinstance(error, UnrecordedError) or is_ended_transaction(error)
+        errors = self.unreadable if fails_as_a_whole else self.call.message_errors
         if not errors:
             return [self]
         jobs: list[WorkItem | WorkBatch] = []
@@ -114,6 +121,7 @@ class BatchArguments:
                 self._errors[item.token] = error
             else:
                 self.members.append((item, delivery))
+        batch.unreadable = self._errors.copy()
         self.values: tuple[Any, ...] = (rows,)
 
     @property

@@ -202,6 +202,23 @@ def test_lost_connection_reruns_the_batch(shop):
     assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, ORDERS, [])
 
 
+@on_servers
+@pytest.mark.parametrize("failed", ["b", "abcd"])
+def test_lost_connection_that_is_passed_to_fail_reruns_the_batch(shop, failed):
+    def disconnect_once(deliveries, connection):
+        if len(shop.calls) == 1:
+            with pytest.raises(Exception, match=r"(?i)terminating|killed|interrupted|lost") as lost:
+                run(
+                    connection,
+                    "KILL CONNECTION_ID()" if "mysql" in repr(connection) else "SELECT pg_terminate_backend(pg_backend_pid())",
+                )
+            for name in failed:
+                deliveries[name].fail(lost.value)
+
+    shop.process(disconnect_once)
+    assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, ORDERS, [])
+
+
 @on_postgresql
 def test_deferred_constraint_fails_only_its_message(shop):
     shop.execute(f"CREATE TABLE {shop.table}_lines (name VARCHAR(9) REFERENCES {shop.table} DEFERRABLE INITIALLY DEFERRED)")
