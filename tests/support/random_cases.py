@@ -1,4 +1,4 @@
-"""Scales the number of random test cases. All cases run with JMSCLIENT_TEST_FULL=1, as in `.ci/run --full`, and otherwise a fifth."""
+"""Scales the number of random test cases: all with JMSCLIENT_TEST_FULL=1, as in `.ci/run --full`, and otherwise a fifth."""
 
 from __future__ import annotations
 
