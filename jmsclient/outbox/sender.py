@@ -65,7 +65,7 @@ class BatchSender:
         contents: list[PlainContent] = []
         try:
             target, free_by = parse_destination(destination), self._clock.deadline(CAPACITY_TIMEOUT)
-            with self._sessions.lend(self, target, free_by, open_timeout=REQUEST_TIMEOUT) as session:
+            with self._sessions.borrow(self, target, free_by, open_timeout=REQUEST_TIMEOUT) as session:
                 sender, now = session.senders.sender(target, REQUEST_TIMEOUT), self._clock.wall()
                 contents = [from_record(envelope, now) for _, _, envelope in rows]
                 if session.connection.capabilities.assigns_message_ids:

@@ -53,7 +53,7 @@ class ConnectionPool(Transport):
 
     # -- choosing a connection --------------------------------------------------------------------------------------
 
-    def is_connected(self, connection: Transport) -> bool:
+    def _is_connected(self, connection: Transport) -> bool:
         """Return whether one of the pool's connections is up. Does not block."""
         try:
             connection.ready(self._clock.monotonic())
@@ -61,10 +61,14 @@ class ConnectionPool(Transport):
             return False
         return True
 
+    def may_use(self, connection: Transport) -> bool:
+        """Return whether a send should go to this connection: it is up, or there is no other. Does not block."""
+        return len(self._connections) == 1 or self._is_connected(connection)
+
     def any_connected(self, deadline: float | None) -> Transport:
         """Return a connection that is up. If there is none, wait for the first, and raise the errors of `ready`."""
-        for connection in self._connections:
-            if self.is_connected(connection):
+        for connection in self._connections if len(self._connections) > 1 else ():
+            if self._is_connected(connection):
                 return connection
         self._first.ready(deadline)
         return self._first
@@ -81,7 +85,7 @@ class ConnectionPool(Transport):
             return
         fallback = self.any_connected(deadline)
         with self._lock:
-            with_room = next((other for other in self._connections if self._has_room(other) and self.is_connected(other)), None)
+            with_room = next((other for other in self._connections if self._has_room(other) and self._is_connected(other)), None)
             self._reserved.append(connection := with_room or fallback)
         try:
             if with_room is None:

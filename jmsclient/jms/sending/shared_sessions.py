@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import Self
 
 from jmsclient.clock import Clock, SystemWakeup
 from jmsclient.destination import Destination, display_name
@@ -44,10 +45,19 @@ WAIT_INTERVAL = 0.25
 class PooledSession:
     """A transport session and its senders, for use by one thread at a time."""
 
-    def __init__(self, connection: Transport, clock: Clock, deadline: float | None, *, transacted: bool) -> None:
+    def __init__(
+        self,
+        connection: Transport,
+        clock: Clock,
+        deadline: float | None,
+        on_return: Callable[[PooledSession, bool], None],
+        *,
+        transacted: bool,
+    ) -> None:
         self._session = connection.open_session(transacted=transacted, deadline=deadline)
         self._uncommitted = False
         self._clock = clock
+        self._on_return = on_return
         self.connection = connection
         self.transacted = transacted
         self.senders = SenderCache(self._session, clock, SEND_TIMEOUT)
@@ -56,6 +66,12 @@ class PooledSession:
         self.may_be_blocked = False
         """Whether the last send failed for a temporary reason. If so, the session is kept for its `user`."""
         self.recently_used = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._on_return(self, error is not None and not is_permanent(error))
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
         """Send the messages and commit them on this transacted session.
@@ -125,8 +141,7 @@ class SharedSessions:
         """Return the number of open sessions."""
         return len(self._idle) + len(self._lent)
 
-    @contextmanager
-    def lend(
+    def borrow(
         self,
         user: object,
         destination: Destination,
@@ -134,8 +149,8 @@ class SharedSessions:
         *,
         transacted: bool = False,
         open_timeout: float = SEND_TIMEOUT,
-    ) -> Iterator[PooledSession]:
-        """Provide a session on which the block sends to a destination.
+    ) -> PooledSession:
+        """Return a session for one send. Use it in a `with` statement, whose end returns it to the pool.
 
         Args:
             user: The publisher or relay that sends.
@@ -148,22 +163,15 @@ class SharedSessions:
             SessionLimitError: The broker allows no further session, and none became free.
             JmsClientError: No session could be opened.
         """
-        session, open_deadline = None, self._clock.deadline(open_timeout)
+        session = self._take_usual(user, destination, transacted)
         while session is None:
-            session = self._take(_SessionRequest(user, destination, transacted), deadline, open_deadline)
+            session = self._take(_SessionRequest(user, destination, transacted), deadline, self._clock.deadline(open_timeout))
             if session is None:
                 session = self._open(user, deadline, open_timeout, transacted=transacted)
             elif session.transacted != transacted:  # at the limit, a session of the other kind has to make room
                 self._discard([session])
                 session = None
-        may_be_blocked = False
-        try:
-            yield session
-        except BaseException as error:
-            may_be_blocked = not is_permanent(error)
-            raise
-        finally:
-            self._return(session, may_be_blocked=may_be_blocked)
+        return session
 
     def discard(self, user: object) -> None:
         """Close the sessions on which `user` is sending, which ends those sends, and those on which its last send failed."""
@@ -195,6 +203,18 @@ class SharedSessions:
         if sweeper is not None:
             sweeper.join(CLOSE_TIMEOUT)
 
+    def _take_usual(self, user: object, destination: Destination, transacted: bool) -> PooledSession | None:
+        """Take the session on which `user` last sent to this destination, if it is free. This is the hot path."""
+        with self._lock:
+            for session in reversed(self._idle):
+                if session.user is user and session.transacted == transacted and session.senders.has_sender(destination):
+                    if not self._connections.may_use(session.connection):
+                        return None
+                    self._idle.remove(session)
+                    self._lent.append(session)
+                    return session
+        return None
+
     def _take(self, request: _SessionRequest, deadline: float | None, open_deadline: float | None) -> PooledSession | None:
         """Wait for a free session. Return None if the caller is to open one instead."""
         with self._lock:
@@ -219,7 +239,7 @@ class SharedSessions:
         try:
             self._connections.any_connected(deadline)  # fail at `deadline` during an outage, because opening would wait longer
             with self._connections.reserve(deadline) as connection:
-                session = PooledSession(connection, self._clock, self._clock.deadline(timeout), transacted=transacted)
+                session = PooledSession(connection, self._clock, self._clock.deadline(timeout), self._return, transacted=transacted)
                 session.user = user
         except SessionLimitError as error:
             limit_error = error
@@ -236,13 +256,14 @@ class SharedSessions:
             return None
         return session
 
-    def _return(self, session: PooledSession, *, may_be_blocked: bool) -> None:
+    def _return(self, session: PooledSession, may_be_blocked: bool) -> None:
         with self._lock:
             if session in self._lent:  # otherwise it has been closed
                 self._lent.remove(session)
                 self._idle.append(session)
                 session.may_be_blocked, session.recently_used = may_be_blocked, True
-                self._grant_requests()
+                if self._waiting:
+                    self._grant_requests()
 
     def _discard(self, sessions: Sequence[PooledSession]) -> None:
         """Close sessions, and let waiting sends open others in their place."""
@@ -296,7 +317,7 @@ class SharedSessions:
                 request.wakeup.wake()
 
     def _best_session(self, request: _SessionRequest) -> PooledSession | None:
-        return next((session for session in self._candidates(request) if self._connections.is_connected(session.connection)), None)
+        return next((session for session in self._candidates(request) if self._connections.may_use(session.connection)), None)
 
     def _candidates(self, request: _SessionRequest) -> Iterable[PooledSession]:
         """Yield the free sessions that a request may use, the best first."""

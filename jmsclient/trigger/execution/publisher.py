@@ -212,7 +212,7 @@ class Publisher:
     ) -> None:
         self._transport.any_connected(deadline)  # the transport reports an outage, so it does not count as a stalled destination
         sessions = self._resources.sessions
-        with self.watch.attempt(destination.address), sessions.lend(self, destination, deadline, transacted=atomic) as session:
+        with self.watch.attempt(destination.address), sessions.borrow(self, destination, deadline, transacted=atomic) as session:
             (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
 
 
