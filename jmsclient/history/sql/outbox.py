@@ -124,6 +124,9 @@ class SqlOutbox(OutboxStore):
     def destinations(self, trigger: str) -> list[str]:
         return self._destinations(trigger, "waiting")
 
+    def in_use(self, triggers: Collection[str]) -> list[str]:
+        return [trigger for trigger in self.triggers() if trigger in triggers]
+
     def waiting(self, triggers: Collection[str]) -> list[str]:
         return list(self._by_trigger(_FIRST_WAITING, triggers))
 
