@@ -216,6 +216,10 @@ class TriggerOptions:
     """Whether the trigger's async handler and resolver run on an event loop of their own, where a blocking call delays no other
     trigger. They then cannot use objects that belong to the shared loop, such as the application's `AsyncEngine`.
     """
+    send_singly: bool = False
+    """Whether a call's messages always wait for each other's confirmation on an AMQP broker without transactions, so that a refused
+    message is never overtaken. It costs a round trip per message.
+    """
 
     def __post_init__(self) -> None:
         check_choice("abandoned", self.abandoned, ("ask", "retry"))
@@ -230,7 +234,7 @@ class TriggerOptions:
         check_seconds("monitor_interval", self.monitor_interval, minimum=0.001)
         check_count("monitor_tries", self.monitor_tries, minimum=1, allow_none=True)
         check_seconds("max_outage", self.max_outage)
-        for name, value in (("strict", self.strict), ("own_loop", self.own_loop)):
+        for name, value in (("strict", self.strict), ("own_loop", self.own_loop), ("send_singly", self.send_singly)):
             if not isinstance(value, bool):
                 raise ConfigurationError(f"{name}={value!r}: expected True or False")
 

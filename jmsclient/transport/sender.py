@@ -62,6 +62,19 @@ class Sender(ABC):
     """The current limit on the total size in bytes of the unfinished batches from `begin`. 0 means that only
     `send` is available.
     """
+    refuses_when_full = False
+    """Whether the destination is known to have a limit at which it refuses messages instead of making the sender wait."""
+
+    def check(self, messages: Sequence[PlainContent]) -> None:  # noqa: B027  # not abstract, because a backend may know no limits
+        """Check messages against the limits that are known without a request to the broker. Sends nothing.
+
+        Args:
+            messages: The contents that will be sent.
+
+        Raises:
+            MessageTooLargeError: A message can never be sent to this destination.
+            UnsupportedFeatureError: A message needs a feature that the broker lacks.
+        """
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
         """Queue messages behind all earlier ones, without waiting. The core calls this only if they fit within `most_ahead`.

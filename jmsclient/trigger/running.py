@@ -161,6 +161,7 @@ class RunningTrigger:
             declaration.name,
             declaration.destination_settings,
             ordered=declaration.ordered,
+            singly=declaration.options.send_singly,
             owns_resources=resources is None,
         )
 

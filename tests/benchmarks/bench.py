@@ -27,6 +27,7 @@ import bench_inbox
 import bench_jvm
 import bench_outbox
 import bench_selector
+import bench_sends
 import bench_sql
 import bench_testing
 import bench_trigger
@@ -50,6 +51,7 @@ MODULES = (
     bench_workers,
     bench_sql,
     bench_outbox,
+    bench_sends,
     bench_frameworks,
     bench_inbox,
     bench_console,

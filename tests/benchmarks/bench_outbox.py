@@ -37,7 +37,7 @@ def _database() -> str:
 
 
 @cache
-def _rabbitmq() -> str:
+def rabbitmq_url() -> str:
     if url := os.environ.get("JMSCLIENT_TEST_RABBITMQ42_URL"):
         return url
     folder = tempfile.mkdtemp(prefix="bench-outbox-")
@@ -57,7 +57,7 @@ def _servers(size: Size) -> Iterator[tuple[psycopg.Connection, Connection, Queue
     queue = Queue(f"outbox-{uuid4().hex}")
     with (
         psycopg.connect(_database(), autocommit=True) as database,
-        connect("embedded:" if size is QUICK else _rabbitmq()) as broker,
+        connect("embedded:" if size is QUICK else rabbitmq_url()) as broker,
     ):
         broker.create_session().create_producer(queue)
         yield database, broker, queue

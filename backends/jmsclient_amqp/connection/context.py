@@ -163,8 +163,8 @@ class SourceQueue:
 class QueueDeclarer(Protocol):
     """Declares and deletes queues on a broker that does not create them on attach. Each call blocks until `deadline` at most."""
 
-    def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
-        """Ensure that the queue for `destination` exists."""
+    def declare_for_sender(self, destination: Destination, deadline: float | None) -> bool:
+        """Ensure that the queue for `destination` exists. Return the value for `Sender.refuses_when_full`."""
 
     def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary."""

@@ -91,7 +91,7 @@ class AmqpSender(Sender):
         blocked_error = None
         if self._context.queues is not None:
             try:
-                self._context.queues.declare_for_sender(self._destination, deadline)
+                self.refuses_when_full = self._context.queues.declare_for_sender(self._destination, deadline)
             except BlockedError as error:
                 blocked_error = error  # Try the attach anyway, because the queue may already exist.
         try:
@@ -191,13 +191,21 @@ class AmqpSender(Sender):
         self._submit(batch)
         return PipelinedBatch(self, batch)
 
-    def _encode_batch(self, messages: Sequence[PlainContent]) -> SendBatch:
-        self._session.check_open()
+    def check(self, messages: Sequence[PlainContent]) -> None:
+        self._check_delays(messages)
+        if self._max_bytes and (large := [message for message in messages if message.size > self._max_bytes // 4]):
+            self._check_size(self._encode_batch(large))
+
+    def _check_delays(self, messages: Sequence[PlainContent]) -> None:
         if not self._context.capabilities.delayed_delivery and any(message.delivery_time is not None for message in messages):
             raise UnsupportedFeatureError(
                 f"{self._context.peer.product} does not support delayed delivery; "
                 "send through an outbox (Outbox.send, or outbox=True on a trigger), which keeps the message until it is due"
             )
+
+    def _encode_batch(self, messages: Sequence[PlainContent]) -> SendBatch:
+        self._session.check_open()
+        self._check_delays(messages)
         ids = [message.message_id or self._assign_id(message) for message in messages]
         size = sum([message.size for message in messages]) + len(messages) * MESSAGE_OVERHEAD_BYTES
         try:
@@ -211,18 +219,20 @@ class AmqpSender(Sender):
         batch.receipts = messages  # type: ignore[assignment]  # Each message has its id, so it can serve as its own receipt.
         return batch
 
-    def _submit(self, batch: SendBatch) -> None:
-        max_bytes = self._max_bytes
-        # Always measure a single message, because the size estimate of a copied message can be far too low.
-        if max_bytes and (batch.size > max_bytes // 2 or len(batch.messages) == 1):
-            largest = max(
-                len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in batch.messages
+    def _check_size(self, batch: SendBatch) -> None:
+        largest = max(
+            len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in batch.messages
+        )
+        if largest > self._max_bytes:
+            raise MessageTooLargeError(
+                f"{display_name(self._destination)}: the message has {largest} bytes, but "
+                f"{self._context.peer.product} accepts at most {self._max_bytes}; send it in parts, or raise the broker's limit"
             )
-            if largest > max_bytes:
-                raise MessageTooLargeError(
-                    f"{display_name(self._destination)}: the message has {largest} bytes, but "
-                    f"{self._context.peer.product} accepts at most {max_bytes}; send it in parts, or raise the broker's limit"
-                )
+
+    def _submit(self, batch: SendBatch) -> None:
+        # Always measure a single message, because the size estimate of a copied message can be far too low.
+        if self._max_bytes and (batch.size > self._max_bytes // 2 or len(batch.messages) == 1):
+            self._check_size(batch)
         self._loop.post(self._enqueue, batch)
         if self._loop.error is not None:
             batch.fail(self._context.lost_error())

@@ -169,7 +169,7 @@ class Admission:
             raise DestinationPausedError(f"{display_name(route.destination)}: {reason}; nothing was sent; try again after a resume")
         quota = route.quota
         if quota is not None:
-            self._check_size(route, quota, send.contents)
+            self.check_size(route, quota, send.contents)
         if (quota is not None and quota.must_wait()) or not send.try_enqueue():
             assert quota is not None
             if may_wait:
@@ -183,7 +183,8 @@ class Admission:
                     f"{display_name(route.destination)}: the quota is full and the send may not wait; nothing was sent"
                 )
 
-    def _check_size(self, route: Route, quota: Quota, contents: Sequence[Content]) -> None:
+    def check_size(self, route: Route, quota: Quota, contents: Sequence[Content]) -> None:
+        """Raise MessageTooLargeError if a message can never fit into the quota. Needs no lock."""
         for content in contents:
             size = getattr(content, "size", 0)
             if not quota.can_ever_fit(size):

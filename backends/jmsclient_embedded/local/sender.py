@@ -98,6 +98,12 @@ class EmbeddedSender(Sender):
             raise SendError(f"{display_name(address)}: no confirmation within {confirm_timeout} s", in_doubt=ids) from error
         self._raise_if_incomplete(send, ids)
 
+    def check(self, messages: Sequence[PlainContent]) -> None:
+        broker = self._broker
+        route = broker.topics.topics.get(self._name) if self._is_topic else broker.dispatcher.queues.get(self._name)
+        if route is not None and (quota := route.quota) is not None:
+            broker.admission.check_size(route, quota, messages)
+
     def _settings(self) -> QueueSettings:
         """Return the destination's settings without taking the lock. A concurrent change applies from the next send on."""
         broker = self._broker

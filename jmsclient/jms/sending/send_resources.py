@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.thread_pool import ThreadPool
+from jmsclient.jms.sending.refusals import RecentRefusals
 from jmsclient.jms.sending.shared_sessions import SharedSessions
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.pool import ConnectionPool
@@ -22,6 +23,7 @@ class SendResources:
     def __init__(self, transport: Transport, clock: Clock) -> None:
         self.connections = transport if isinstance(transport, ConnectionPool) else ConnectionPool(transport, clock)
         self.sessions = SharedSessions(self.connections, clock)
+        self.refusals = RecentRefusals(clock)
         # The threads are unlimited, so that a blocked send delays no other. Each trigger and relay limits its own.
         self._threads = ThreadPool("jmsclient-sending", math.inf, idle_timeout=THREAD_IDLE_TIMEOUT)
 

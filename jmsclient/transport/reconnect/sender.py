@@ -47,6 +47,15 @@ class ReconnectingSender(Sender):
         )
 
     @property
+    def refuses_when_full(self) -> bool:  # type: ignore[override]
+        return self._opened is not None and self._opened[1].refuses_when_full
+
+    def check(self, messages: Sequence[PlainContent]) -> None:
+        # The limits of a lost connection are ignored, because the next broker may have others.
+        if self._opened is not None and self._opened[0] is self._session.inner:
+            self._opened[1].check(messages)
+
+    @property
     # `Sender` declares a plain attribute, but this wrapper needs a property because the value depends on the connection.
     def most_ahead(self) -> int:  # type: ignore[override]
         """The backend's limit on pipelined bytes, or 0 while pipelining is impossible.

@@ -24,7 +24,7 @@ from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
-from jmsclient.transport.contract import NotAQueueError
+from jmsclient.transport.contract import NotAQueueError, Sender
 from jmsclient.trigger.delivery import PendingMessage
 from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
@@ -33,11 +33,15 @@ from jmsclient.trigger.state.call_record import SENDING, CallRecord
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, PublicationPart, by_destination
 from jmsclient.trigger.state.work_item import WorkItem
 
+CHECK_TIMEOUT = 5.0
+"""Seconds to wait for a sender before a call's messages are sent without a check of its limits."""
+
 
 class Publisher:
     """Sends one trigger's messages. `ordered` is whether a call's sends must stay in order.
 
-    If `owns_resources`, no other trigger uses `resources`, and the publisher closes them.
+    `singly` is `TriggerOptions.send_singly`. If `owns_resources`, no other trigger uses `resources`,
+    and the publisher closes them.
     """
 
     def __init__(
@@ -48,12 +52,14 @@ class Publisher:
         settings: DestinationSettings,
         *,
         ordered: bool,
+        singly: bool,
         owns_resources: bool,
     ) -> None:
         self._settings = settings
-        self.queue = SendQueue(trigger, clock, resources, self._send, self._mode)
+        self.queue = SendQueue(trigger, clock, resources, self._check_limits, self._send, self._mode)
         self.watch = SendWatch(trigger, clock)
-        self._ordered = ordered
+        self._ordered = ordered or singly
+        self._singly = singly
         self._resources = resources
         self._owns_resources = owns_resources
         self._transport = resources.connections
@@ -85,12 +91,13 @@ class Publisher:
         """Send the call's messages from inside a history transaction, and wait for their confirmation.
 
         Give up after `SEND_TIMEOUT` without progress, because the transaction must not stay open for a whole outage. Raises
-        SendInDoubtError, or the broker's error if the broker refuses the sends of a received message permanently.
+        SendInDoubtError, or the broker's error if it refuses a message permanently, even if it has accepted others.
         """
         if call.is_follow_up:  # these are sends of commit callbacks, so no transaction is open
             self.send_later(call, items)
             return
         publication, done = self._publication(call), self._clock.wakeup()
+        publication.in_transaction = True
         call.advance(SENDING)
         self.queue.submit([publication], lambda _: done.wake())
         confirmed = 0
@@ -98,10 +105,10 @@ class Publisher:
             if publication.confirmed == confirmed:
                 self.queue.withdraw([publication])
             confirmed = publication.confirmed
-        if publication.refused:
+        if publication.refused and len(items) > 1:
             call.message_errors = {**call.message_errors, **publication.refused}
-        if (error := publication.error or next(iter(publication.refused.values()), None)) is not None:
-            raise error
+        if publication.error is not None:
+            raise publication.error
 
     def send_in_transaction(self, senders: SenderCache, call: CallRecord, items: Sequence[WorkItem]) -> None:
         """Send the call's messages on a transacted session. Errors of `Sender.send` propagate.
@@ -205,7 +212,26 @@ class Publisher:
         capabilities = self._transport.capabilities
         if capabilities.refusal_ends_send or not self._ordered:
             return SendMode.PIPELINED
-        return SendMode.ATOMIC if capabilities.transactions else SendMode.SINGLY
+        if capabilities.transactions:
+            return SendMode.ATOMIC
+        return SendMode.SINGLY if self._singly else SendMode.ADAPTIVE
+
+    def _check_limits(self, publication: Publication) -> dict[str, JmsClientError]:
+        """Open the senders of a call's destinations, note their limits, and return the errors of unsendable messages by token."""
+        refused: dict[str, JmsClientError] = {}
+        for part in publication.parts:
+            try:
+                deadline = self._clock.deadline(ATTEMPT_TIMEOUT)
+                self._transport.any_connected(deadline)
+                with self._resources.sessions.borrow(self, part.destination, deadline, open_timeout=CHECK_TIMEOUT) as session:
+                    sender = session.senders.sender(part.destination, CHECK_TIMEOUT)
+                    part.may_refuse = sender.refuses_when_full
+                    if not publication.maybe_sent:  # otherwise the work is done, so send all messages that can be sent
+                        refused = _unsendable(sender, part) | refused
+            except BaseException as error:  # noqa: BLE001  # the send meets the same error, and handles it
+                if not is_permanent(error):
+                    break
+        return refused
 
     def _send(
         self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
@@ -214,6 +240,18 @@ class Publisher:
         sessions = self._resources.sessions
         with self.watch.attempt(destination.address), sessions.borrow(self, destination, deadline, transacted=atomic) as session:
             (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
+
+
+def _unsendable(sender: Sender, part: PublicationPart) -> dict[str, JmsClientError]:
+    """Return an error for each received message that has an outgoing message beyond the sender's known limits, by token."""
+    refused = {}
+    for token, messages in groupby(part.messages, lambda message: message.token):
+        try:
+            sender.check([message.content for message in messages])
+        except JmsClientError as error:
+            if is_permanent(error):
+                refused[token] = error
+    return refused
 
 
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:

@@ -1,7 +1,7 @@
 """Sends the outgoing messages of many handler calls together, and retries those that are known to be unsent. Thread-safe.
 
 A `Publication` holds the messages of one call. Each destination has a backlog and at most one batch in flight, which preserves the
-order. A few of the worker's threads share the backlogs. `SendMode` keeps the messages of one call in order even if the broker
+order. A few of the worker's threads share the backlogs. `SendMode` decides how the messages of one call stay in order if the broker
 refuses one message and accepts the next. The queue needs no size limit, because a call counts against the trigger's concurrency
 limit until its publication is done.
 """
@@ -23,6 +23,7 @@ from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_per
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
+from jmsclient.transport.openings import SessionLimitError
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
@@ -46,8 +47,12 @@ class SendMode(Enum):
     """Send the messages in one transaction, so that a refusal undoes them all."""
     SINGLY = auto()
     """Send each message after the previous one is confirmed."""
+    ADAPTIVE = auto()
+    """Send singly to a destination that has a known limit or has recently refused a message, and pipelined to any other."""
 
 
+CheckLimits = Callable[[Publication], dict[str, JmsClientError]]
+"""A function that checks a call's messages against their destinations' known limits, and returns the refusals by token."""
 SendBatch = Callable[[Destination, list[PlainContent], float | None, bool], None]
 """A function that sends one batch to a destination and waits for the confirmation.
 
@@ -75,10 +80,19 @@ class SendQueue:
     `mode` is called before each attempt, because a failover may change the broker product.
     """
 
-    def __init__(self, trigger: str, clock: Clock, resources: SendResources, send: SendBatch, mode: Callable[[], SendMode]) -> None:
+    def __init__(
+        self,
+        trigger: str,
+        clock: Clock,
+        resources: SendResources,
+        check: CheckLimits,
+        send: SendBatch,
+        mode: Callable[[], SendMode],
+    ) -> None:
         self._trigger = trigger
         self._clock = clock
         self._resources = resources
+        self._check = check
         self._send = send
         self._mode = mode
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
@@ -151,12 +165,31 @@ class SendQueue:
                     self._timers.append(timer := self._clock.wakeup())
                 else:
                     timer = None
-                    _begin_attempt(backlog, mode)
+                    needs_check = self._begin_attempt(backlog, mode)
                     self._wake()
-            if timer is None:
-                self._attempt(backlog, mode)
-            else:
+            if timer is not None:
                 timer.wait(delay)
+            elif needs_check:
+                self._check_limits(backlog)
+            else:
+                self._attempt(backlog, mode)
+
+    def _check_limits(self, backlog: SendBacklog) -> None:
+        """Fail the calls with a message that cannot be sent, before any of theirs is. Return the others to their backlog."""
+        refusals = [self._check(publication) if publication.needs_check else {} for publication in backlog.sending]
+        with self._lock:
+            batch, later, backlog.sending, backlog.waiting = backlog.sending, backlog.waiting, [], []
+            for publication, errors in zip(batch, refusals, strict=True):
+                publication.needs_check = False
+                if publication.in_transaction and errors:
+                    publication.refused = errors  # so that the batch's rerun leaves out all of these messages
+                for token, error in errors.items():
+                    if publication.on_done is not None:
+                        _refuse(publication, token, error)
+                if publication.on_done is not None:
+                    self._enqueue(publication)
+            backlog.waiting += later
+            self._drop_if_empty(backlog)
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for publication in backlog.sending for message in publication.attempted]
@@ -170,8 +203,14 @@ class SendQueue:
         except BaseException as failure:  # noqa: BLE001  # the error is passed on to the publications of this attempt
             error = failure
         with self._lock:
+            batch = backlog.sending
             warn = self._record_result(backlog, error) and not backlog.warned
             backlog.warned |= warn
+            has_gap = error is not None and mode is SendMode.ADAPTIVE and any(publication.has_gap for publication in batch)
+            if has_gap or (error is not None and _is_refusal(error)):
+                self._resources.refusals.add(backlog.destination)
+        if has_gap:
+            self._warn_of_gap(backlog.destination, error)
         if warn:
             self.warn_of_delay(backlog.destination, error)
 
@@ -183,7 +222,31 @@ class SendQueue:
         )
         emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
 
+    def _warn_of_gap(self, destination: Destination, error: BaseException | None) -> None:
+        address = destination.address
+        text = (
+            f"trigger {display_name(self._trigger)!r}: a message to {display_name(address)} was overtaken by later messages of its "
+            f"call ({error}); the worker now sends there singly, and TriggerOptions(send_singly=True) always does"
+        )
+        emit("trigger", "send_gap", text, level=logging.WARNING, trigger=self._trigger, destination=address)
+
     # -- methods that require the lock ------------------------------------------------------------------------------
+
+    def _begin_attempt(self, backlog: SendBacklog, mode: SendMode) -> bool:
+        """Move the publications for the next attempt from `backlog.waiting` to `backlog.sending`, and choose their messages.
+
+        Return whether their limits have to be checked first.
+        """
+        count = 1 if backlog.waiting[0].one_at_a_time else len(backlog.waiting)
+        backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
+        needs_check = False
+        for publication in backlog.sending:
+            needs_check |= publication.needs_check
+            may_refuse = mode is SendMode.ADAPTIVE and (
+                publication.parts[0].may_refuse or backlog.destination in self._resources.refusals
+            )
+            publication.attempt(singly=may_refuse or mode is SendMode.SINGLY)
+        return needs_check
 
     def _next_backlog(self) -> SendBacklog | None:
         """Return the destination backlog whose next send is due first, or None.
@@ -257,7 +320,7 @@ class SendQueue:
         elif permanent and shared:
             publication.one_at_a_time = True
         elif permanent:
-            _refuse(publication, error)
+            _refuse(publication, publication.attempted[0].token, error)
         elif self._refused_too_long(publication, error):
             _give_up(publication, SendInDoubtError, error)
         return publication.on_done is not None
@@ -276,17 +339,22 @@ class SendQueue:
             del self._backlogs[backlog.destination.route]
 
 
-def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
-    """Move the publications for the next send attempt from `backlog.waiting` to `backlog.sending`, and choose their messages."""
-    count = 1 if backlog.waiting[0].one_at_a_time else len(backlog.waiting)
-    backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
-    for publication in backlog.sending:
-        publication.attempt(singly=mode is SendMode.SINGLY)
+def _is_refusal(error: BaseException) -> bool:
+    """Return whether the broker turned a message down for a reason that may affect later messages too."""
+    return not (is_outage(error) or is_permanent(error) or isinstance(error, SessionLimitError))
 
 
-def _refuse(publication: Publication, cause: JmsClientError) -> None:
-    """Fail the received message whose outgoing message the broker refused. The other messages of its batch continue."""
-    token = publication.attempted[0].token
+def _refuse(publication: Publication, token: str, cause: JmsClientError) -> None:
+    """Fail the received message whose outgoing message the broker refused.
+
+    The other messages of its batch continue, unless they share its transaction.
+    """
+    if publication.in_transaction:
+        # Report the refusal itself. Earlier sends leave nothing in doubt, because the handler's work is rolled back.
+        refusal = cause.__cause__ if isinstance(cause, SendError) and cause.__cause__ is not None else cause
+        publication.refused = {**publication.refused, token: refusal}
+        _finish(publication, refusal)
+        return
     error = _unconfirmed(publication, SendInDoubtError, cause) if publication.may_have_sent(token) else cause
     if not publication.refuse(token, error):
         _finish(publication, error)

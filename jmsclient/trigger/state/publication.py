@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
-from itertools import islice, takewhile
+from itertools import islice, pairwise, takewhile
 from types import MappingProxyType
 
 from jmsclient.destination import Destination
@@ -42,12 +42,14 @@ class OutgoingMessage:
 class PublicationPart:
     """The unconfirmed messages that one handler call sends to one destination, in order."""
 
-    __slots__ = ("destination", "messages", "span")
+    __slots__ = ("destination", "may_refuse", "messages", "span")
 
     def __init__(self, destination: Destination) -> None:
         self.destination = destination
         self.messages: deque[OutgoingMessage] = deque()
         self.span: SendSpan | None = None
+        self.may_refuse = True
+        """Whether the destination may be one that refuses messages when it is full. The check of its limits clears this."""
 
     @property
     def contents(self) -> list[PlainContent]:
@@ -91,6 +93,8 @@ class Publication:
 
     That message's other outgoing messages are dropped.
     """
+    in_transaction = False
+    """Whether the call's history transaction waits for the sends. A permanent refusal rolls it back, so nothing more is sent."""
     withdrawn = False
     one_at_a_time = False
     """Whether each attempt sends only the outgoing messages of one received message.
@@ -110,6 +114,8 @@ class Publication:
         self._messages = messages
         self.parts = by_destination(messages)
         """The unconfirmed messages, grouped by destination. Each group is sent once the previous group is confirmed."""
+        self.needs_check = len(messages) > 1
+        """Whether the messages have yet to be checked against their destinations' limits. A single one is checked by its send."""
 
     def attempt(self, *, singly: bool) -> None:
         """Choose the messages to send next."""
@@ -117,6 +123,11 @@ class Publication:
         if self.one_at_a_time:
             token = self.attempted[0].token
             self.attempted = list(takewhile(lambda message: message.token == token, self.attempted))
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether the broker confirmed a message of the latest attempt, but not an earlier one."""
+        return any(later.confirmed and not earlier.confirmed for earlier, later in pairwise(self.attempted))
 
     def may_have_sent(self, token: str) -> bool:
         """Return whether an outgoing message of this received message has arrived, or may have."""

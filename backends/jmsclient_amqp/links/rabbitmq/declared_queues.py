@@ -62,10 +62,16 @@ class DeclaredQueues:
 
     # -- declaring the queues of senders and receivers --------------------------------------------------------------
 
-    def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
-        """Declare the queue of a sender if it is missing. Topics and exchanges need no declaration."""
-        if not isinstance(destination, Topic) and not self._context.product.address_format.exchange(destination):
-            self._ensure_queue(self._queue_name(destination), deadline)
+    def declare_for_sender(self, destination: Destination, deadline: float | None) -> bool:
+        """Declare the queue of a sender if it is missing. Topics and exchanges need no declaration.
+
+        Return whether the queue's arguments make it refuse messages when it is full. Clients cannot see a policy's limit.
+        """
+        if isinstance(destination, Topic) or self._context.product.address_format.exchange(destination):
+            return False
+        arguments = self._ensure_queue(self._queue_name(destination), deadline).get("arguments", {})
+        has_limit = "x-max-length" in arguments or "x-max-length-bytes" in arguments
+        return has_limit and arguments.get("x-overflow") != "drop-head"
 
     def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary. During a resource alarm, assume that the queue exists."""

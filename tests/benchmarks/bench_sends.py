@@ -1,0 +1,71 @@
+"""A handler that sends 200 messages per call, against `send_many` of the same messages."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from queue import SimpleQueue
+from uuid import uuid4
+
+import artemis_clients
+from bench_outbox import rabbitmq_url
+from bench_pairs import QUICK, Ratio, Size
+
+from jmsclient import Connection, Delivery, Worker, connect
+
+BODIES = ["x" * 100] * 200
+BrokerUrl = Callable[[Size], str]
+
+
+def _calls(size: Size) -> int:
+    return max(1, min(20, size.messages // len(BODIES)))
+
+
+def _empty(connection: Connection, queue: str, count: int) -> None:
+    consumer = connection.create_session().create_consumer(queue)
+    for _ in range(count):
+        assert consumer.receive(60) is not None
+
+
+def by_handler(broker_url: BrokerUrl, size: Size) -> float:
+    """Measure from the start of the second call to the start of the last. A call starts when the previous one is confirmed."""
+    url, calls, source, target = broker_url(size), _calls(size), uuid4().hex, uuid4().hex
+    worker, starts = Worker(url), SimpleQueue[float]()
+
+    @worker.trigger(source)
+    def split(delivery: Delivery) -> None:
+        starts.put(time.perf_counter())
+        for body in BODIES:
+            delivery.send(target, body)
+
+    with connect(url) as connection:
+        connection.create_session().create_producer(source).send_many(["order"] * (calls + 2))
+        with worker:
+            times = [starts.get(timeout=60) for _ in range(calls + 2)]
+            _empty(connection, target, (calls + 2) * len(BODIES))
+    return calls * len(BODIES) / (times[-1] - times[1])
+
+
+def by_send_many(broker_url: BrokerUrl, size: Size) -> float:
+    calls, target = _calls(size), uuid4().hex
+    with connect(broker_url(size)) as connection:
+        producer = connection.create_session().create_producer(target)
+        producer.send_many(BODIES)
+        started = time.perf_counter()
+        for _ in range(calls):
+            producer.send_many(BODIES)
+        seconds = time.perf_counter() - started
+        _empty(connection, target, (calls + 1) * len(BODIES))
+    return calls * len(BODIES) / seconds
+
+
+def _ratio(broker: str, url: BrokerUrl) -> Ratio:
+    name = f"{broker}: 200 sends per call, to send_many"
+    return Ratio(name=name, ours=partial(by_handler, url), theirs=partial(by_send_many, url), target=0.6, pairs=5)
+
+
+RATIOS = (
+    _ratio("RabbitMQ", lambda size: "embedded:" if size is QUICK else rabbitmq_url()),
+    _ratio("Artemis", lambda size: artemis_clients.ready(size, persistent=True).url),
+)
