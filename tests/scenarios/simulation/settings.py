@@ -67,6 +67,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "monitor_tries": (0.3, None, (1,)),
     "strict": (0.1, False, (True,)),
     "own_loop": (0.3, False, (True,)),
+    "send_singly": (0.3, False, (True,)),
 }
 """The optional features, each as (probability, default value, values when enabled). A default of None keeps the `COMMON` value.
 
