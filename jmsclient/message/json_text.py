@@ -28,6 +28,7 @@ MAX_JSON_VALUES: Final = 5_000_000
 MAX_JSON_CONTAINERS: Final = 1_000_000
 """The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
 _CHUNK_SIZE: Final = 1 << 16
+_decode_prefix: Final = json.JSONDecoder().raw_decode
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _EXPECTED_TYPES_HINT: Final = (
     "expected a dict, list, dataclass, pydantic model, msgspec Struct, date, time, Decimal, UUID, Enum or plain value"
@@ -65,6 +66,13 @@ def from_json(text: str) -> Any:
 
 def parse_json(body: str | bytes, parse_float: Callable[[str], Any] | None = None) -> Any:
     """Parse a message's JSON. Raises MessageFormatError beyond the size limits, and ValueError if it is not readable as JSON."""
+    if parse_float is None and type(body) is str and len(body) <= MAX_JSON_CONTAINERS:
+        try:  # for a small body, the checks in `json.loads` cost more than the parsing
+            value, end = _decode_prefix(body)
+            if end == len(body) or not body[end:].strip(" \t\r\n"):
+                return value
+        except (ValueError, RecursionError):
+            pass  # the text is invalid, or starts with white space or a byte order mark
     check_json_size(body)
     try:
         return json.loads(body.removeprefix(BOM) if isinstance(body, str) else body, parse_float=parse_float)
