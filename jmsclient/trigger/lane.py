@@ -96,7 +96,11 @@ class Lane:
         capable = capabilities.take_on_arrival
         initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
-        unseen = UnseenMessages(declaration.name, declaration.history if declaration.needs_history else None)
+        unseen = UnseenMessages(
+            declaration.name,
+            declaration.history if declaration.needs_history else None,
+            counts_losses=capabilities.count_after_loss == "raised",
+        )
         # Check the event level only once, because a worker opens its journal before it starts its triggers.
         is_journaled = is_event_enabled("trigger", logging.DEBUG)
         intake = Intake(

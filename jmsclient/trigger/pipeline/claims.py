@@ -172,6 +172,8 @@ class ClaimBatcher:
             if self._declaration.options.strict:
                 self._policy_runner.begin(item, self._duplicate_policy.disposal.dead_letter(item, "no_id"))
                 return
+        if in_flight.unseen.next_counts and item.arrival.delivery_count == 1:
+            in_flight.unseen.take(item.arrival)  # the broker has not counted the loss, so a later count means that the message ran
         if in_flight.has_debug_listeners or not 0 < item.arrival.delivery_count <= min(1, self._max_deliveries):
             self._policy_runner.begin(item, self._duplicate_policy.decide(item, None))
             return

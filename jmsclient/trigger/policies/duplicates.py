@@ -120,8 +120,7 @@ class DuplicatePolicy:
             if item.failed_run is not None:
                 return (yield from self._claim_again(item))
         if reply is not None and reply.entry is None and reply.cautious and self._in_flight.unseen.explains(item.arrival):
-            text = "is New despite its delivery count: the connection was lost before any handler received it"
-            self._emit("count_explained", item, logging.INFO, text)
+            self._report_unseen(item)
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
             self._count_abandoned(item, reply)
@@ -206,6 +205,9 @@ class DuplicatePolicy:
     def _classify(self, item: WorkItem, reply: Reply | None) -> Decision:
         declaration = self._declaration
         item.entry = reply.entry if reply else None
+        if reply is None and self._in_flight.unseen.take(item.arrival):
+            self._report_unseen(item)
+            return New()
         return classify(
             item.arrival.delivery_count,
             item.entry,
@@ -362,8 +364,9 @@ class DuplicatePolicy:
         if item.parked is not None and reason in ("parked", "unknown_version"):
             return Redeliver(RELEASE)
         # Keep a message parked after a timeout under any policy, because its handler may still be running.
-        timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"
-        policy = self._declaration.policy if item.parked is None and not timed_out else "park"
+        # Treat a duplicate of a requeued dead letter alike, because the parked copy is about to run.
+        stays_parked = reason == "parked" and item.entry is not None and item.entry.reason in ("timeout", PUT_BACK)
+        policy = self._declaration.policy if item.parked is None and not stays_parked else "park"
         # A message of a join cannot run alone, and its join set already has another message from the same destination.
         if policy == "run" and reason == "join_taken":
             policy = "park"
@@ -411,6 +414,10 @@ class DuplicatePolicy:
         entry = reply.entry
         if entry is not None and entry.state is State.PROCESSING and not entry.lease_alive and not item.resolved:
             self._counters.abandoned += 1
+
+    def _report_unseen(self, item: WorkItem) -> None:
+        text = "is New despite its delivery count: the connection was lost before any handler received it"
+        self._emit("count_explained", item, logging.INFO, text)
 
     def _report_decision(self, item: WorkItem) -> None:
         """Count and log the decision on a parked message, with the name of the user who made the decision."""

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from jmsclient.destination import display_name
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import JmsClientError, MessageFormatError
 from jmsclient.events import emit, is_event_enabled
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.entries import Command, Entry, Reply
@@ -31,6 +31,8 @@ from jmsclient.trigger.state.lane_group import CopyWaiters
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
 
 FLUSH_TIMEOUT = 5.0
+MAX_UNSEEN = 100_000
+"""The number of unseen messages above which a lane forgets them all. Those that other consumers have handled would pile up."""
 _METRIC_EVENTS = frozenset({"new", "duplicate", "in_doubt", "completed", "retrying", "handler_failed"})
 """The events that include the destination, because exporters use it as a metric attribute."""
 DETAIL_LEVEL = logging.DEBUG
@@ -38,28 +40,39 @@ DETAIL_LEVEL = logging.DEBUG
 
 
 class UnseenMessages:
-    """Remembers a lane's messages that no handler had seen when the connection was lost (TR-53).
+    """Remembers a lane's messages that no handler had seen when the connection was lost (TR-30, TR-53).
 
-    Some brokers count these messages as delivered, which would make them In Doubt if the history is new or has lost data. The
-    backend's thread calls `lost`, and the pipeline's thread calls `explains`. `history` is None if the trigger can run without a
-    history. `explains` then returns False.
+    Some brokers count these messages as delivered, which would make them In Doubt without a history, or if the history is new or
+    has lost data. The backend's thread calls `lost`, and the pipeline's thread the other methods. `history` is None if the trigger
+    can run without a history. `explains` then returns False. `counts_losses` is whether the broker counts every lost connection.
     """
 
-    def __init__(self, trigger: str, history: DocumentHistory | None) -> None:
+    def __init__(self, trigger: str, history: DocumentHistory | None, *, counts_losses: bool = False) -> None:
         self._trigger = trigger
         self._history = history
         self._last_loss: object = None  # the history's last data loss, as known when the connection was lost
         # The ids of the remembered messages. Each connection loss replaces them, because the earlier messages then have a delivery
         # count that one loss no longer explains.
         self._ids: frozenset[str | None] = frozenset()
+        self._counts_losses = counts_losses
+        self.next_counts: dict[str | None, int] = {}  # needs no lock, because each use is one atomic call
+        """By message id, the delivery count that shows that no other consumer has had the message."""
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
         """Remember the kept messages that no handler had received when their connection was lost."""
+        if len(self.next_counts) > MAX_UNSEEN:
+            self.next_counts.clear()
+        for arrival in arrivals if self._counts_losses else ():
+            # An earlier loss may explain a higher count.
+            if (message_id := _counted_id(arrival)) is not None and (self.take(arrival) or arrival.delivery_count == 1):
+                self.next_counts[message_id] = arrival.delivery_count + 1
         if self._history is not None:
             self._last_loss = self._history.lost_at(self._trigger)
-            self._ids = frozenset(
-                arrival.content.message_id for arrival in arrivals if arrival.delivery_count == 1 and not arrival.count_derived
-            )
+            self._ids = frozenset(_counted_id(arrival) for arrival in arrivals if arrival.delivery_count == 1)
+
+    def take(self, arrival: Arrival) -> bool:
+        """Forget the message, and return whether all its earlier deliveries ended unseen in this lane's buffer."""
+        return self.next_counts.pop(_counted_id(arrival), None) == arrival.delivery_count
 
     def explains(self, arrival: Arrival) -> bool:
         """Return whether this is the second delivery of a remembered message, and the history has lost no data since."""
@@ -67,6 +80,14 @@ class UnseenMessages:
         if self._history is None or message_id is None or message_id not in self._ids or arrival.delivery_count != 2:
             return False
         return is_usable_id(message_id) and self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
+
+
+def _counted_id(arrival: Arrival) -> str | None:
+    """Return the message's id if it is usable and the delivery count is exact."""
+    with suppress(MessageFormatError):
+        if not arrival.count_derived and (message_id := arrival.content.message_id) and is_usable_id(message_id):
+            return message_id
+    return None
 
 
 class InFlight:

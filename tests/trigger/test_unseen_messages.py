@@ -1,0 +1,101 @@
+"""Without a history, a message that the trigger only buffered still runs after a reconnect."""
+
+import queue
+from dataclasses import replace
+
+import pytest
+
+from jmsclient import Message, Worker
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.testing.scripted.links import ScriptedReceiver
+from jmsclient.transport.contract import Arrival
+from jmsclient.trigger.state.in_flight import UnseenMessages
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-30")
+Q = "queue:///orders"
+RECONNECT = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
+
+
+def count_unseen_messages(monkeypatch, *, by):
+    """Make the broker raise the count of every unsettled message when its connection is lost."""
+
+    def requeue(receiver, *, counted):
+        for message, _ in receiver.unsettled.values():
+            message.delivery_count += by * counted
+            receiver.state.queues.requeue(message, counted=False)
+        receiver.unsettled.clear()
+
+    monkeypatch.setattr(ScriptedReceiver, "requeue", requeue)
+
+
+class Shop:
+    """A worker whose handler waits for `proceed`."""
+
+    def __init__(self, backend):
+        self.backend, self.worker, self.ran, self._permits = backend, Worker(backend.url + RECONNECT), [], queue.SimpleQueue()
+        self.worker.trigger(Q, prefetch=10)(self.book)
+
+    def book(self, message: Message):
+        self.ran.append(message.body)
+        self._permits.get(timeout=TIMEOUT)
+
+    def proceed(self, calls):
+        for _ in range(calls):
+            self._permits.put(None)
+
+    def lose_link(self, *, running, buffered):
+        wait_until(lambda: self.ran[-1:] == [running] and self.worker.triggers[Q].buffer["buffered"] == buffered)
+        requests = len(self.backend.requests)
+        self.backend.lose_link()
+        wait_until(lambda: len(self.backend.requests) > requests)
+
+    def finish(self):
+        self.proceed(10)
+        wait_until(lambda: not self.backend.waiting(Q) and not self.backend.unsettled(Q))
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "increase", "expected"),
+    [
+        ({}, 1, "abc"),
+        ({}, 2, "a"),  # another consumer had the messages in between
+        ({"count_after_loss": "unspecified"}, 1, "a"),
+        ({"delivery_count": "derived"}, 1, "a"),
+    ],
+)
+def test_buffered_messages_run_only_if_the_loss_explains_their_count(monkeypatch, capabilities, increase, expected):
+    count_unseen_messages(monkeypatch, by=increase)
+    monkeypatch.setattr("jmsclient.trigger.policies.duplicates.DuplicatePolicy._may_be_first_delivery", lambda *_: False)
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, **capabilities)) as backend, (shop := Shop(backend)).worker:
+        backend.deliver(Q, list("abc"))
+        shop.lose_link(running="a", buffered=2)
+        shop.finish()
+        assert "".join(shop.ran) == expected
+        assert shop.worker.triggers[Q].counters["in_doubt"] == 4 - len(expected)
+
+
+@pytest.mark.parametrize("counts_unseen", [True, False])
+def test_second_loss_repeats_no_started_message_and_doubts_no_other(backend, monkeypatch, counts_unseen):
+    if counts_unseen:
+        count_unseen_messages(monkeypatch, by=1)
+    with (shop := Shop(backend)).worker:
+        backend.deliver(Q, list("abc"))
+        shop.lose_link(running="a", buffered=2)
+        shop.proceed(1)
+        shop.lose_link(running="b", buffered=1)
+        shop.finish()
+    assert "".join(shop.ran) == "abc"
+
+
+@pytest.mark.parametrize(("message_id", "first_count", "expected"), [("1", 1, True), (None, 1, False), ("1", 2, False)])
+def test_only_a_first_delivery_with_an_id_is_remembered_and_only_once(message_id, first_count, expected):
+    def arrival(count):
+        content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id=message_id)
+        return Arrival(None, None, content, delivery_count=count, persistent=True, size=1)
+
+    unseen = UnseenMessages("book", None, counts_losses=True)
+    unseen.lost([arrival(first_count)])
+    assert [unseen.take(arrival(first_count + 1)) for _ in range(2)] == [expected, False]
