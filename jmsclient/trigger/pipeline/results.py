@@ -13,7 +13,7 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.state.call_record import CANCELLED, RECORDED, SUCCEEDED
+from jmsclient.trigger.state.call_record import CANCELLED, RECORDED, RETURNED, SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -57,6 +57,10 @@ class CallResults:
         if self._has_batches:
             jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
         for job in jobs:
+            if type(job) is WorkItem and (call := job.call).state is RETURNED and not call.outgoing:  # the fast path
+                call.state = SUCCEEDED
+                succeeded.append(job)
+                continue
             if isinstance(job, ResolverCall) or (call := job.call).error is not None:
                 other_jobs.append(job)
                 continue

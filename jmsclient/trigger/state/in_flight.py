@@ -356,6 +356,10 @@ class InFlight:
 
     def complete_all(self, items: Sequence[WorkItem]) -> None:
         """Complete the messages of successful calls. Consecutive messages with the same id source share one `CommandBatch`."""
+        if self._context.history is None and not self.has_debug_listeners:
+            self._context.counters.completed += len(items)
+            self.accept_all(items)
+            return
         group: list[WorkItem] = []
         for item in items:
             if item.call.state is RECORDED or not item.claimed:
