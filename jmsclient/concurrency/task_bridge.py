@@ -1,7 +1,7 @@
 """Lets blocking code on a thread work for an asyncio task, and await things in that task.
 
-An async handler's history transaction uses this. The transaction begins and ends on the thread, with the same code as for a plain
-handler, where no cancellation can interrupt it. Only the handler runs in the task.
+An async handler's transaction uses this if its history has no `run_on_loop`. The transaction begins and ends on the thread, with
+the same code as for a plain handler, where no cancellation can interrupt it. Only the handler runs in the task.
 """
 
 from __future__ import annotations

@@ -10,11 +10,11 @@ This module also exports the names of `ids`, `results` and `tokens`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager
 from itertools import islice
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.deprecated import forward_deprecated_names
@@ -86,6 +86,11 @@ class DocumentHistory(ABC):
     """The kinds of handler that `transaction` can serve."""
     batch_transactions: bool = False
     """Whether `transaction` also accepts a sequence of completions, as a trigger with `batch` requires."""
+    run_on_loop: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]] | None = None
+    """Calls a function that begins or ends a `transaction` in the current task, without blocking the event loop.
+
+    If this is None, an async handler's transaction begins and ends on a thread.
+    """
     namespace: str = "default"
     """The name that separates the entries of unrelated workers."""
     explicit_namespace: bool = False

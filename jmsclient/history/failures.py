@@ -138,9 +138,10 @@ def sqlstate(error: BaseException) -> str | None:
 
 
 def mysql_error_number(error: BaseException) -> int | None:
-    """Return the number of a PyMySQL, aiomysql or mysqlclient error, or None for any other error."""
-    is_mysql = type(error).__module__.partition(".")[0] in ("pymysql", "MySQLdb")
-    return error.args[0] if is_mysql and error.args and isinstance(error.args[0], int) else None
+    """Return the number of a MySQL driver's error, or None for any other error."""
+    # Of the supported drivers' PEP 249 errors, only these begin with a number.
+    has_number = error.args and isinstance(error.args[0], int) and not isinstance(error, OSError)
+    return error.args[0] if has_number and any(base.__name__ == "Error" for base in type(error).__mro__) else None
 
 
 def _matches(error: BaseException, prefixes: tuple[str, ...]) -> bool:

@@ -53,11 +53,13 @@ class HistoryTransaction:
     after the handler returns, and rolls back if the handler raises or another owner has claimed the message.
     """
 
-    __slots__ = ("connection",)
+    __slots__ = ("after_end", "connection")
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         """The DB-API or SQLAlchemy connection for the handler's work. An `async def` handler gets an `AsyncConnection`."""
+        self.after_end: Callable[[bool], None] | None = None
+        """The function that the worker calls at the end, with whether it has committed (not for applications)."""
 
 
 def _do_nothing() -> None:

@@ -16,7 +16,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history import DocumentHistory, SqlHistory, open_history
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxStore
 from jmsclient.history.sql.outbox import SqlOutbox, row_values
-from jmsclient.history.sql.sqlite_file import APPLICATION_ID
+from jmsclient.history.sql.sqlite.file import APPLICATION_ID
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import check_key_part

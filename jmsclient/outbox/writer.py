@@ -9,9 +9,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.failures import driver_error, sqlstate
-from jmsclient.history.sql import mysql_driver
-from jmsclient.history.sql.drivers import NO_TABLE_SQLSTATE, driver_of, run
+from jmsclient.history.failures import driver_error
+from jmsclient.history.sql.databases import DIALECTS
+from jmsclient.history.sql.dialect import dialect_named
+from jmsclient.history.sql.drivers import driver_class, driver_of, is_missing_table, run
 from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING_TABLES_TEXT, ROW
 
 _SQLALCHEMY_INSERT = f"{INSERT}({', '.join(f':{name}' for name in COLUMNS)})"
@@ -42,9 +43,8 @@ async def insert_async(connection: Any, values: Sequence[Any]) -> None:
         if _is_async(connection) and _belongs_to("sqlalchemy", connection):
             target = connection if hasattr(connection, "run_sync") else connection()  # calling a scoped session returns its session
             await target.run_sync(_insert_with_sqlalchemy, values)
-        elif _is_async(connection) and _belongs_to("psycopg", connection):
-            async with sys.modules["psycopg"].AsyncCursor(connection) as cursor:
-                await cursor.execute(INSERT + ROW.replace("?", "%s"), values, prepare=False)
+        elif _is_async(connection) and (driver := driver_class(type(connection))) and driver.execute_async:
+            await driver.execute_async(connection, INSERT + ROW, values)
         else:
             raise ConfigurationError(
                 f"connection=<{type(connection).__name__}>: expected a SQLAlchemy AsyncSession or AsyncConnection, "
@@ -55,9 +55,8 @@ async def insert_async(connection: Any, values: Sequence[Any]) -> None:
 def _insert_with_sqlalchemy(target: Any, values: Sequence[Any]) -> None:
     statement = sys.modules["sqlalchemy"].text(_SQLALCHEMY_INSERT)
     connection = target if hasattr(target, "exec_driver_sql") else target.connection(bind_arguments={"clause": statement})
-    if connection.dialect.name in ("mysql", "mariadb"):
-        rendered = mysql_driver.render(INSERT + ROW, values)
-        mysql_driver.check_size(rendered, lambda query: connection.exec_driver_sql(query).all())
+    dialect = dialect_named(connection.dialect.name) if connection.dialect.name in DIALECTS else None
+    if dialect and (rendered := dialect.render(INSERT + ROW, values, lambda query: connection.exec_driver_sql(query).all())):
         connection.exec_driver_sql(rendered)
     else:
         target.execute(statement, dict(zip(COLUMNS, values, strict=True)))
@@ -77,8 +76,8 @@ def _explain_errors() -> Iterator[None]:
         yield
     except Exception as error:
         raw = driver_error(error)
-        if "jmsclient_outbox" in str(raw) and (sqlstate(raw) == NO_TABLE_SQLSTATE or "no such table" in str(raw)):
+        if is_missing_table(raw, "jmsclient_outbox"):
             raise ConfigurationError(MISSING_TABLES_TEXT) from error
-        if advice := mysql_driver.advice_for(raw):
+        if advice := "".join({dialect_named(name).advice_for(raw) for name in DIALECTS}):
             raise ConfigurationError(f"the outbox cannot store this message{advice}") from error
         raise

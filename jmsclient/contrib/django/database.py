@@ -22,7 +22,7 @@ from jmsclient.history.failures import (
     is_write_outage,
     sqlstate,
 )
-from jmsclient.history.sql.drivers import is_closed
+from jmsclient.history.sql.drivers import driver_of
 from jmsclient.history.sql.sources import reset_session
 from jmsclient.history.sql.watchdog import Watchdog
 
@@ -93,8 +93,9 @@ class DjangoDatabase:
     def transaction(self, history: SqlHistory, completion: Completions) -> Iterator[HistoryTransaction]:
         """Run a handler in `atomic()` and record its completion there, as `DocumentHistory.transaction` specifies."""
         connection = connections[self._alias]
-        with history.lent_transaction(self._atomic, completion):
-            yield HistoryTransaction(connection)
+        with history.lent_transaction(self._atomic, completion) as lent:
+            lent.connection = connection
+            yield lent
             if connection.needs_rollback:  # atomic() would discard the completion without raising
                 raise IllegalStateError(
                     "the handler returned, but its transaction is marked for rollback; catch database errors outside "
@@ -111,6 +112,7 @@ class DjangoDatabase:
         connection = connections[self._alias]
         raw: Any = None
         committed: list[bool] = []
+        foreign_error: Exception | None = None
 
         def reset() -> None:
             if raw is not None and connection.connection is raw and not reset_session(raw, watchdog, timeout):
@@ -129,12 +131,18 @@ class DjangoDatabase:
                     connection.on_commit(reset)
                     try:
                         yield raw
+                    except Exception as error:
+                        if not connection.errors_occurred:  # the handler's error did not come from this database
+                            foreign_error = error
+                        raise
                     finally:
                         commit_time_limit.enter_context(time_limit(connection, watchdog, timeout))
         except Exception as error:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
                 return
+            if error is foreign_error and not isinstance(error, HistoryUnavailableError):
+                raise
             if any(map(is_write_outage, causes(error))):  # close the connection, because a new connection may reach the new primary
                 with suppress(db.Error):
                     connection.close()
@@ -192,7 +200,7 @@ def _history_error_class(error: Exception, raw: Any) -> type[HistoryUnavailableE
         return None
     if raw is None and isinstance(error, db.Error):
         return ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
-    if is_closed(raw) and isinstance(error, db.Error):
+    if isinstance(error, db.Error) and driver_of(raw).is_closed:
         return DatabaseDisconnectedError
     cause = error.__cause__ or error
     conflict = sqlstate(cause) in _CONFLICT_SQLSTATES or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")

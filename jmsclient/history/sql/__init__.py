@@ -1,4 +1,4 @@
-"""The histories in SQLite, PostgreSQL and MySQL. Read `store.py` first."""
+"""The histories in SQLite, PostgreSQL and MySQL. Read `store.py` first. `databases.py` registers each database's folder."""
 
 from jmsclient.history.sql.store import SqlHistory
 

@@ -11,8 +11,7 @@ from typing import Any, cast
 from jmsclient.errors import LeaseLostError
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
 from jmsclient.history.sql import statements, tables
-from jmsclient.history.sql.dialects import dialect_of
-from jmsclient.history.sql.dialects.base import Write
+from jmsclient.history.sql.dialect import Write, dialect_of
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import Key, from_row

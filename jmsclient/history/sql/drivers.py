@@ -1,51 +1,27 @@
-"""Runs statements and translates errors for `SqlHistory` on SQLAlchemy and on each driver, without importing them."""
+"""The interface between `SqlHistory` and a database driver, and the functions that run statements through it."""
 
 from __future__ import annotations
 
-import contextlib
+import selectors
+import socket
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
-from functools import lru_cache
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import lru_cache, partial
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, describe_error
-from jmsclient.history.failures import (
-    TRANSACTION_ENDED_TEXT,
-    DatabaseDisconnectedError,
-    causes,
-    driver_error,
-    history_error,
-    is_write_outage,
-    sqlstate,
-)
-from jmsclient.history.sql import mysql_driver, psycopg_scripts
+from jmsclient.errors import ConfigurationError
+from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
+from jmsclient.history.sql.databases import DIALECTS, DRIVERS, EXPECTED_SOURCE, load
 
-DRIVERS = {
-    "sqlite3": "sqlite",
-    "psycopg": "postgresql",
-    "psycopg2": "postgresql",
-    "asyncpg": "postgresql",
-    "pymysql": "mysql",
-    "MySQLdb": "mysql",
-}
-"""The name of each supported driver's package, and of its database."""
-EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient connection"
 TIMEOUT_MARGIN = 1.0
 """The seconds that client and server wait beyond a statement's time limit before they consider the other side dead."""
-
-SAVEPOINT_NAME = "jmsclient_handler"
-SET_SAVEPOINT = f"SAVEPOINT {SAVEPOINT_NAME}"
-RELEASE_SAVEPOINT = f"RELEASE SAVEPOINT {SAVEPOINT_NAME}"
-NO_SAVEPOINT_SQLSTATES = ("3B001", "25P01")
-"""PostgreSQL's SQLSTATE codes for an unknown savepoint and for a missing transaction."""
-ABORTED_SQLSTATE = "25P02"
-ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
-"""libpq's transaction states."""
-_PSYCOPG2_BROKEN = 2
-_BEGIN = {"sqlite": "BEGIN IMMEDIATE", "postgresql": "BEGIN ISOLATION LEVEL READ COMMITTED", "mysql": "BEGIN"}
+SET_SAVEPOINT = "SAVEPOINT jmsclient_handler"
+RELEASE_SAVEPOINT = f"RELEASE {SET_SAVEPOINT}"
+ROLL_BACK_TO_SAVEPOINT = f"ROLLBACK TO {SET_SAVEPOINT}"
 USED_AFTER_RETURN_TEXT = "the handler has returned, so its transaction has ended; await all tasks that use the connection"
-NO_TABLE_SQLSTATE = "42P01"
 MISSING_TABLES_ADVICE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
@@ -65,34 +41,249 @@ class Result:
         self.count = count
 
 
-def driver_of(connection: Any) -> str:
-    """Return the driver's name for a DB-API or SQLAlchemy connection, which is a key of `DRIVERS`.
+class Driver(ABC):
+    """One connection of a driver, for the length of a call or a transaction. The defaults are those of PEP 249.
 
-    Raises ConfigurationError for any other driver.
+    `connection` is the driver's connection `raw`, or a SQLAlchemy Connection around it.
     """
-    if name := driver_name(raw_connection(connection).__class__):
-        return name
-    raise ConfigurationError(
-        f"an SQL history on {type(connection).__module__}.{type(connection).__name__}: expected {EXPECTED_SOURCE}"
-    )
+
+    database: str
+    """A key of `DIALECTS`."""
+    package: str
+    """The name of the driver's module."""
+    has_server = True
+    """Whether the connection has a socket. Otherwise, only the thread that opened it may use it."""
+    private_names: tuple[str, ...] = ()
+    """The undocumented attributes of `raw` that the class relies on."""
+    begin_statement = "BEGIN"
+    ended_advice = ""
+    """The text to append to the error about a handler that has ended its transaction."""
+    execute_async: Callable[[Any, str, Sequence[Any]], Awaitable[None]] | None = None
+    """Runs a statement on an application's async connection, if the package has those too."""
+    rolls_back_on_outage = False
+    """Whether the server may end a transaction by itself when a statement fails with one of the `outages`."""
+
+    # What `tracking` has seen of the handler:
+    waiting_since: float | None = None
+    """The time since which it has waited for the server, or None."""
+    outages: tuple[BaseException, ...] = ()
+    """The errors of its statements that mean that the database accepts no writes."""
+    has_committed = False
+    has_rolled_back = False
+    was_cancelled = False
+    """Whether the connection was closed because a statement was cancelled."""
+    was_disconnected = False
+    sees_all_waits = True
+    """Whether the handler has no way to wait for the server without setting `waiting_since`."""
+
+    def __init__(self, connection: Any, raw: Any) -> None:
+        self.connection = connection
+        self.raw = raw
+
+    def check(self) -> None:
+        """Raise ConfigurationError if this version of the driver lacks one of the `private_names`."""
+        for name in self.private_names:
+            if not hasattr(self.raw, name):
+                raise ConfigurationError(
+                    f"SqlHistory: this version of {self.package} is unsupported, because its connections have no {name!r}; "
+                    f"upgrade jmsclient, or install an earlier {self.package}"
+                )
+
+    # -- statements and transactions ----------------------------------------------------------------------------------
+
+    @abstractmethod
+    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
+        """Run one statement with `?` placeholders in the current transaction. Rows are tuples, whatever the settings."""
+
+    @property
+    @abstractmethod
+    def in_transaction(self) -> bool: ...
+
+    @property
+    def autocommit(self) -> bool:
+        return getattr(self.raw, "autocommit", None) is True
+
+    def set_autocommit(self, value: bool) -> None:
+        self.raw.autocommit = value
+
+    @property
+    def needs_begin(self) -> bool:
+        """Whether the next statement would be committed by itself."""
+        return self.autocommit and not self.in_transaction
+
+    def begin(self, *, writes: bool, wait: float | None, configure: Callable[[], bool] | None = None) -> None:  # noqa: B027
+        """Begin a transaction, unless its first statement does. A database without a server takes its lock here.
+
+        Args:
+            writes: Whether to take the write lock.
+            wait: Seconds to wait for the lock. None uses the connection's setting.
+            configure: Called between two transactions. It returns whether it has applied `wait`.
+        """
+
+    def commit(self) -> None:
+        self.connection.commit()
+
+    def roll_back(self) -> None:
+        # Also roll back the driver's connection, because an AUTOCOMMIT engine may skip the rollback.
+        for target in dict.fromkeys((self.connection, self.raw)):
+            with suppress(*self.errors):
+                target.rollback()
+
+    def _join_transaction(self) -> None:
+        """Prepare for a statement that bypasses SQLAlchemy, whose `commit` would otherwise do nothing."""
+        if self.connection is not self.raw and not self.connection.in_transaction():
+            self.connection.begin()
+
+    def _execute_with(self, connection: Any, statement: str, values: Sequence[Any], **settings: Any) -> Result:
+        """Run a statement in the driver's own placeholder style, while `raw` has these attributes."""
+        original = {name: getattr(self.raw, name) for name in settings}
+        try:
+            for name, value in settings.items():
+                setattr(self.raw, name, value)
+            if connection is not self.raw:
+                result = connection.exec_driver_sql(statement, tuple(values))
+                return Result(result.fetchall() if result.returns_rows else (), result.rowcount)
+            cursor = connection.cursor()
+            try:
+                cursor.execute(statement, tuple(values))
+                return Result(cursor.fetchall() if cursor.description is not None else (), cursor.rowcount)
+            finally:
+                cursor.close()
+        finally:
+            for name, value in original.items():
+                setattr(self.raw, name, value)
+
+    # -- failures -----------------------------------------------------------------------------------------------------
+
+    @property
+    def errors(self) -> tuple[type[BaseException], ...]:
+        """The exception classes that the connection can raise. The driver's base error comes first."""
+        wrappers = () if self.connection is self.raw else (sys.modules["sqlalchemy.exc"].SQLAlchemyError,)
+        return (sys.modules[self.package].Error, OSError, *wrappers)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the connection to a server was closed or lost."""
+        return False
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the connection has failed, as opposed to being open or closed by its user."""
+        return bool(getattr(self.connection, "invalidated", False))
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether the connection is in the middle of a stream of rows, so that it cannot run a statement."""
+        return False
+
+    def disconnect(self) -> None:
+        """Make every call on the connection fail. Any thread may call this. Does nothing if it is closed or has no socket."""
+        self.was_disconnected = True
+        with suppress(Exception):
+            shut_down(self._fileno())
+
+    def has_unread_data(self) -> bool:
+        """Return whether a response has arrived that the handler has not read yet, for example because its loop is blocked."""
+        with suppress(Exception), selectors.DefaultSelector() as selector:  # the connection may be closed at any time
+            selector.register(self._fileno(), selectors.EVENT_READ)
+            return bool(selector.select(0))
+        return False
+
+    def _fileno(self) -> int:
+        return int(self.raw.fileno())
+
+    # -- the handler --------------------------------------------------------------------------------------------------
+
+    @property
+    def handler_connection(self) -> Any:
+        """The connection of the `HistoryTransaction`."""
+        return self.connection
+
+    def lend_async(self) -> AbstractContextManager[Any]:
+        """Return a context manager for the connection through which an async handler uses a blocking connection's transaction."""
+        raise ConfigurationError("an `async def` handler's transaction needs psycopg or an AsyncEngine")
+
+    @contextmanager
+    def tracking(self) -> Iterator[None]:
+        """Record what the handler in the block does with the connection."""
+        wrappers = self._wrappers()
+        for name, wrapper in wrappers.items():
+            setattr(self.raw, name, wrapper)
+        try:
+            yield
+        finally:
+            for name in wrappers:
+                with suppress(AttributeError):
+                    delattr(self.raw, name)
+
+    def _wrappers(self) -> dict[str, Callable[..., Any]]:
+        """Return the methods that stand in for those of `raw` during `tracking`."""
+        return {
+            "commit": partial(self._call, "commit", self.raw.commit),
+            "rollback": partial(self._call, "rollback", self.raw.rollback),
+        }
+
+    def _call(self, name: str, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Make and record a call of the handler that waits for the server."""
+        self.record_call(name)
+        self.waiting_since = time.monotonic()
+        try:
+            return method(*arguments, **options)
+        except Exception as error:
+            self.record_error(error)
+            raise
+        finally:
+            self.waiting_since = None
+
+    def record_call(self, name: str) -> None:
+        self.has_committed |= name == "commit"
+        self.has_rolled_back |= name == "rollback"
+
+    def record_error(self, error: BaseException) -> None:
+        if is_write_outage(error.__cause__ or error) or is_write_outage(error):
+            self.outages += (error,)
+
+    def outage_in(self, error: BaseException) -> BaseException | None:
+        """Return the outage of this connection that has caused a handler's error, or None."""
+        return next((cause for cause in causes(error) if cause in self.outages), None)
+
+    def ended_with_commit(self) -> bool:
+        """Return whether the transaction, which has ended during the handler, may have been committed."""
+        return not (self.has_rolled_back or self.outages)
 
 
-def database_of(connection: Any) -> str:
-    """Return the name of a connection's database: `sqlite`, `postgresql` or `mysql`."""
-    return DRIVERS[driver_of(connection)]
+def shut_down(descriptor: int) -> None:
+    """Shut a socket down without closing it, which wakes all who wait for it."""
+    with socket.socket(fileno=socket.dup(descriptor)) as duplicate:
+        duplicate.shutdown(socket.SHUT_RDWR)
+
+
+def driver_of(connection: Any) -> Driver:
+    """Return the `Driver` for a DB-API or SQLAlchemy connection, or for a `Driver`. Raises ConfigurationError for any other."""
+    if Driver in type(connection).__mro__:  # `isinstance` is slow for an abstract class
+        return connection  # type: ignore[no-any-return]
+    raw = raw_connection(connection)
+    if (driver := driver_class(raw.__class__)) is None:
+        raise ConfigurationError(f"an SQL history on {type(raw).__module__}.{type(raw).__name__}: expected {EXPECTED_SOURCE}")
+    return driver(connection, raw)
 
 
 @lru_cache(maxsize=32)
-def driver_name(connection_class: type) -> str | None:
-    """Return the supported driver that a class of connections belongs to, or None."""
-    if hasattr(connection_class, "view_of"):  # a blocking view of an async connection
-        return str(connection_class.view_of)
+def driver_class(connection_class: type) -> type[Driver] | None:
+    """Return the `Driver` for a class of connections, or None."""
     packages = (base.__module__.partition(".")[0] for base in connection_class.__mro__)
-    return next((name for name in packages if name in DRIVERS and name != "asyncpg"), None)  # asyncpg needs a view
+    return next((load(DRIVERS[name]) for name in packages if name in DRIVERS), None)
+
+
+def database_of(connection: Any) -> str:
+    """Return the name of a connection's database, such as `postgresql`."""
+    return driver_of(connection).database
 
 
 def raw_connection(connection: Any) -> Any:
-    """Return the driver's connection, unwrapping a SQLAlchemy Connection."""
+    """Return the driver's connection, unwrapping a SQLAlchemy Connection or a `Driver`."""
+    if Driver in type(connection).__mro__:
+        return connection.raw
     if hasattr(connection, "exec_driver_sql"):  # a SQLAlchemy Connection
         return connection.connection.driver_connection
     return connection
@@ -100,210 +291,54 @@ def raw_connection(connection: Any) -> Any:
 
 def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
     """Run one statement with `?` placeholders in the connection's current transaction, on any supported driver."""
-    driver, raw = driver_of(connection), raw_connection(connection)
-    if driver == "sqlite3" and raw.row_factory is None and raw.text_factory is str:
-        return _execute(connection, statement, values)
-    if DRIVERS[driver] == "mysql":
-        return Result(*mysql_driver.execute(connection, raw, mysql_driver.render(statement, values)))
-    required = _required_settings(driver)
-    original = {name: getattr(raw, name) for name in required}
-    try:
-        for name, value in required.items():
-            setattr(raw, name, value)
-        return _execute(connection, statement if driver == "sqlite3" else statement.replace("?", "%s"), values)
-    finally:
-        for name, value in original.items():
-            setattr(raw, name, value)
-
-
-def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any] = ()) -> Sequence[Any]:
-    """Run several PostgreSQL statements in one round trip, and return the rows of the last statement.
-
-    The driver quotes `values` into the text, because the server can bind values only to a single statement.
-    """
-    raw = raw_connection(connection)
-    if raw is not connection and not connection.in_transaction():
-        connection.begin()  # otherwise SQLAlchemy's commit() would do nothing
-    if driver_of(raw) == "psycopg":
-        return psycopg_scripts.execute(raw, statements, values)
-    return run(raw, "; ".join(statements), values).rows
-
-
-def _required_settings(driver: str) -> dict[str, Any]:
-    """Return the connection attributes that the history's statements need.
-
-    Rows must be tuples. Statements must not be prepared, because a pooler such as PgBouncer may run the next transaction on another
-    server connection.
-    """
-    if driver == "psycopg":
-        psycopg = sys.modules[driver]
-        return {"row_factory": psycopg.rows.tuple_row, "cursor_factory": psycopg.Cursor, "prepare_threshold": None}
-    if driver == "sqlite3":
-        return {"row_factory": None, "text_factory": str}
-    return {"cursor_factory": None} if driver == "psycopg2" else {}
-
-
-def _execute(connection: Any, statement: str, values: Sequence[Any]) -> Result:
-    if hasattr(connection, "exec_driver_sql"):
-        result = connection.exec_driver_sql(statement, tuple(values))
-        return Result(result.fetchall() if result.returns_rows else (), result.rowcount)
-    cursor = connection.cursor()
-    try:
-        cursor.execute(statement, tuple(values))
-        return Result(cursor.fetchall() if cursor.description is not None else (), cursor.rowcount)
-    finally:
-        cursor.close()
+    return driver_of(connection).execute(statement, values)
 
 
 def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
     """Return the exception classes that the connection can raise. The driver's base error comes first."""
     if hasattr(connection, "exec_driver_sql"):  # after a disconnect, SQLAlchemy has no driver connection to inspect
         return (connection.dialect.dbapi.Error, OSError, sys.modules["sqlalchemy.exc"].SQLAlchemyError)
-    if hasattr(connection, "view_of"):
-        return tuple(connection.errors)
-    return (sys.modules[driver_of(connection)].Error, OSError)
+    return driver_of(connection).errors
 
 
 @contextmanager
 def atomic(connection: Any) -> Iterator[None]:
     """Run the block in the connection's transaction, or in a new one if the connection would commit each statement."""
-    raw, database = raw_connection(connection), database_of(connection)
-    autocommit = autocommits(raw) or (database == "sqlite" and raw.isolation_level is None)
-    if not autocommit or in_transaction(connection):
+    if not (driver := driver_of(connection)).needs_begin:
         yield
         return
-    run(connection, _BEGIN[database])
+    driver.execute(driver.begin_statement)
     try:
         yield
     except BaseException:
-        with contextlib.suppress(*errors_of(connection)):
-            run(connection, "ROLLBACK")
+        with suppress(*driver.errors):
+            driver.execute("ROLLBACK")
         raise
-    run(connection, "COMMIT")
-
-
-def in_transaction(connection: Any) -> bool:
-    """Return whether the connection has an open transaction."""
-    raw, database = raw_connection(connection), database_of(connection)
-    if database == "mysql":
-        return mysql_driver.in_transaction(connection, raw)
-    return bool(raw.in_transaction if database == "sqlite" else raw.info.transaction_status)
-
-
-def autocommits(raw: Any) -> bool:
-    """Return whether a driver connection is set to commit each statement."""
-    return bool(raw.get_autocommit()) if database_of(raw) == "mysql" else getattr(raw, "autocommit", None) is True
-
-
-def set_autocommit(raw: Any, value: bool) -> None:
-    """Turn a driver connection's autocommit mode on or off."""
-    if database_of(raw) == "mysql":
-        raw.autocommit(value)
-    else:
-        raw.autocommit = value
-
-
-def is_closed(raw: Any) -> bool:
-    """Return whether a driver connection to a server was closed or lost."""
-    return mysql_driver.is_closed(raw) if _is_mysql(raw) else bool(getattr(raw, "closed", False))
-
-
-def is_streaming(raw: Any) -> bool:
-    """Return whether a driver connection is in the middle of a stream of rows, so that it cannot run a statement."""
-    if _is_mysql(raw):
-        return mysql_driver.is_streaming(raw)
-    return database_of(raw) == "postgresql" and not raw.closed and raw.info.transaction_status == ACTIVE
-
-
-def socket_of(raw: Any) -> int:
-    """Return the file descriptor of a driver connection's socket. Raises an exception if it has none."""
-    return int((raw if hasattr(raw, "fileno") else raw._sock).fileno())  # PyMySQL has no public access to its socket
-
-
-def _is_mysql(raw: Any) -> bool:
-    return DRIVERS.get(driver_name(raw.__class__) or "") == "mysql"
-
-
-@contextmanager
-def checking_savepoint(connection: Any) -> Iterator[None]:
-    """Raise IllegalStateError if releasing the savepoint fails because the handler has ended or aborted the transaction."""
-    database = database_of(connection)
-    try:
-        yield
-    except errors_of(connection) as error:
-        raw = driver_error(error)
-        if _is_missing_savepoint(raw):
-            raise _ended_error(database) from error
-        if sqlstate(raw) == ABORTED_SQLSTATE:
-            raise IllegalStateError(
-                "the handler caught a database error and returned, but the error has aborted its transaction; "
-                "run a statement that may fail inside a savepoint"
-            ) from error
-        raise
-
-
-@contextmanager
-def handler_errors(connection: Any) -> Iterator[None]:
-    """Raise HistoryUnavailableError if the handler in the block was hit by an outage of the history's database.
-
-    The outage is detected even if the handler or its ORM has wrapped the error, or has swallowed the error of a lost connection.
-    """
-    raw = raw_connection(connection)
-    try:
-        yield
-    except Exception as error:
-        driver_errors = [cause for cause in causes(error) if isinstance(cause, errors_of(raw)[0])]
-        reported = driver_errors[-1] if driver_errors else error
-        text = f"the history's database: {type(reported).__name__}: {describe_error(reported)}"
-        if is_lost(raw, connection):
-            raise DatabaseDisconnectedError(text) from error
-        if any(map(is_write_outage, driver_errors)):
-            raise HistoryUnavailableError(text) from error
-        if any(map(_is_missing_savepoint, driver_errors)):  # an ORM's savepoint has ended with the transaction
-            raise _ended_error(database_of(raw)) from error
-        raise
-    if is_lost(raw, connection):
-        raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
-    # The handler has closed the connection, for example with psycopg's `with connection:`.
-    if is_closed(raw) or getattr(connection, "closed", False):
-        raise IllegalStateError(TRANSACTION_ENDED_TEXT)
-
-
-def _is_missing_savepoint(error: BaseException) -> bool:
-    return sqlstate(error) in NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(error)
-
-
-def _ended_error(database: str) -> IllegalStateError:
-    hint = "; on MySQL, statements such as CREATE, ALTER and TRUNCATE commit too" if database == "mysql" else ""
-    return IllegalStateError(TRANSACTION_ENDED_TEXT + hint)
-
-
-def is_lost(raw: Any, connection: Any = None) -> bool:
-    """Return whether a driver connection has failed, as opposed to being open or closed by its user.
-
-    psycopg2 loses this distinction when SQLAlchemy closes the connection, so the SQLAlchemy `connection` is checked too.
-    """
-    if getattr(connection, "invalidated", False):
-        return True
-    if _is_mysql(raw):
-        return mysql_driver.is_lost(raw)
-    return bool(getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN)
+    driver.execute("COMMIT")
 
 
 class history_errors:  # noqa: N801  # a class, because a generator-based context manager is slower and runs per message
     """A context manager that translates driver errors into history errors."""
 
     def __init__(self, connection: Any) -> None:
-        self._connection, self._raw = connection, raw_connection(connection)
+        self._driver = driver_of(connection)
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is None or not isinstance(error, (*errors_of(self._connection), UnicodeEncodeError)):
+        if error is None or not isinstance(error, (*self._driver.errors, UnicodeEncodeError)):
             return
         cause = driver_error(error)
-        tables_missing = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE_SQLSTATE or "no such table" in str(cause))
-        advice = MISSING_TABLES_ADVICE if tables_missing else mysql_driver.advice_for(cause)
+        advice = (
+            MISSING_TABLES_ADVICE
+            if is_missing_table(cause, "jmsclient_")
+            else load(DIALECTS[self._driver.database]).advice_for(cause)
+        )
         text = f"the history's database: {type(error).__name__}: {error}{advice}"
-        raise (DatabaseDisconnectedError(text) if is_lost(self._raw, self._connection) else history_error(text, error)) from error
+        raise (DatabaseDisconnectedError(text) if self._driver.is_lost else history_error(text, error)) from error
+
+
+def is_missing_table(error: BaseException, prefix: str) -> bool:
+    """Return whether a driver's error means that a table whose name starts with `prefix` does not exist."""
+    return prefix in str(error) and (sqlstate(error) == "42P01" or "no such table" in str(error))

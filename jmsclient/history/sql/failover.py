@@ -20,7 +20,7 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim, Command, Complete, Reply, State
 from jmsclient.history.failures import driver_error, sqlstate
-from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.marks import ServerMark, ServerState, write_mark
 from jmsclient.history.suggestions import trust_command
 

@@ -7,16 +7,36 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any
 from uuid import uuid4
 
-from jmsclient.errors import HistoryUnavailableError, LeaseLostError
+from jmsclient.errors import HistorySetupError, HistoryUnavailableError, IllegalStateError, describe_error
 from jmsclient.history.entries import Claim, Command, Complete, Reply
+from jmsclient.history.failures import (
+    TRANSACTION_ENDED_TEXT,
+    DatabaseDisconnectedError,
+    causes,
+    driver_error,
+    is_ended_transaction,
+    sqlstate,
+)
+from jmsclient.history.results import HistoryTransaction
 from jmsclient.history.sql.batch import EntryBatch
-from jmsclient.history.sql.dialects import dialect_of
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, checking_savepoint, handler_errors, history_errors, raw_connection, run
+from jmsclient.history.sql.dialect import dialect_of
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, Driver, history_errors
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.sources import SqlSource
 from jmsclient.history.sql.watchdog import Watchdog
 
+ABORTED_TEXT = (
+    "the handler caught a database error or a statement's timeout and returned, but that has aborted its transaction; "
+    "run a statement that may fail inside a savepoint"
+)
+CANCELLED_TEXT = (
+    "the handler cancelled a statement, for example with asyncio.wait_for, and went on, but that has closed the connection and "
+    "rolled back its work; let the TimeoutError propagate, or use the server's statement timeout inside a savepoint"
+)
+UNFINISHED_STREAM_TEXT = "the handler returned in the middle of a stream of rows; read it to its end, or close it"
+_NO_SAVEPOINT_SQLSTATES = ("3B001", "25P01")  # an unknown savepoint, and a missing transaction
+_ABORTED_SQLSTATE = "25P02"
 DEFAULT_LEASE = 30.0
 # A call's time limit grows by one operation timeout each time its outgoing messages reach this count, and each time they reach
 # this size.
@@ -28,6 +48,16 @@ def time_limit_for(commands: Iterable[Command], limit: float) -> float:
     """Return the seconds that these commands may take, if commands without outgoing messages may take `limit`."""
     sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
     return limit * (1 + len(sizes) // OUTGOING_MESSAGES_PER_EXTRA_TIMEOUT + sum(sizes) // OUTGOING_BYTES_PER_EXTRA_TIMEOUT)
+
+
+class SqlTransaction(HistoryTransaction):
+    """The `HistoryTransaction` of a `SqlHistory`."""
+
+    __slots__ = ("driver",)
+
+    def __init__(self, driver: Driver) -> None:
+        super().__init__(driver.handler_connection)
+        self.driver = driver
 
 
 class HandlerRuns:
@@ -55,6 +85,8 @@ class HandlerRuns:
         self.in_snapshot: set[tuple[Key, str]] = set()
         """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
         self._transactional_triggers: set[str] = set()
+        self._disconnected: set[Key] = set()
+        """The runs whose connections were given up, and whose transactions the server may therefore still keep open."""
         self._leases: dict[str, float | None] = {}
         """The lease duration of each trigger's latest claim, in seconds."""
 
@@ -79,8 +111,8 @@ class HandlerRuns:
                 if command.take_over and reply.done and reply.attempt > 1:
                     labels.append(label_of(self._key(command)))
         if labels:
-            # If this fails, the idle timeout still ends those transactions.
-            with suppress(HistoryUnavailableError), self._reading() as connection:
+            # An outage leaves the claims unconfirmed, so that this is repeated. The next run could otherwise wait forever.
+            with suppress(HistorySetupError), self._reading() as connection:
                 dialect_of(connection).terminate(connection, labels)
 
     def end_dead_blockers(self) -> None:
@@ -90,59 +122,151 @@ class HandlerRuns:
         """
         with suppress(HistoryUnavailableError), self._reading() as connection:
             dialect, batch = dialect_of(connection), self._batch(connection)
-            if keys := dialect.dead_blockers(connection, lambda: {label_of(key): key for key in batch.expired_leases()}):
+            blockers = dialect.dead_blockers(connection, lambda: {label_of(key): key for key in batch.expired_leases()})
+            if keys := [*blockers, *self._disconnected.copy()]:
                 # `lookup` also reads the lease renewals that are stored in separate rows.
                 entries = zip(keys, batch.lookup(keys), strict=True)
-                dialect.terminate(connection, [label_of(key) for key, entry in entries if entry and not entry.lease_left])
+                dead = [key for key, entry in entries if not (entry and entry.lease_left)]
+                dialect.terminate(connection, list(map(label_of, dead)))
+                self._disconnected.difference_update(dead)
 
-    def prepare(self, connection: Any, completions: Sequence[Complete], *, caller_commits: bool) -> AbstractContextManager[None]:
+    def prepare(self, driver: Driver, completions: Sequence[Complete], *, caller_commits: bool) -> AbstractContextManager[None]:
         """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
-        raw, dialect, lease = raw_connection(connection), dialect_of(connection), self.lease_of(completions)
-        label = label_of(self._key(completions[0]) if completions else [uuid4().hex]) if dialect.has_server else ""
-        context = MonitorContext(lease, self._time_limit, self._watchdog, self._reading, self.end_dead_blockers)
-        monitor = dialect.monitor(raw, label, context)
-        with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
-            snapshot = dialect.begin_handler(connection, label, lease + self._time_limit if monitor else None)
-        return self._running(connection, completions, snapshot, monitor, caller_commits)
+        dialect = dialect_of(driver)
+        key = self._key(completions[0]) if completions else (self._namespace, "", "", uuid4().hex)
+        label = label_of(key) if driver.has_server else ""
+        context = MonitorContext(
+            self.lease_of(completions), self._time_limit, self._watchdog, self._reading, self.end_dead_blockers
+        )
+        with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
+            snapshot = dialect.begin_handler(driver, label)
+        return self._running(driver, completions, snapshot, dialect.monitor(driver, label, context), caller_commits)
+
+    def record_failure(self, driver: Driver, completions: Sequence[Complete], *, is_lost: bool) -> None:
+        """Record that a handler's transaction has failed and was rolled back, if its connection allowed that."""
+        if completions and driver.has_server and (driver.was_disconnected or driver.was_cancelled or is_lost):
+            self._disconnected.add(self._key(completions[0]))
 
     @contextmanager
     def _running(
-        self, connection: Any, completions: Sequence[Complete], snapshot: bool, monitor: HandlerMonitor | None, caller_commits: bool
+        self, driver: Driver, completions: Sequence[Complete], snapshot: bool, monitor: HandlerMonitor | None, caller_commits: bool
     ) -> Iterator[None]:
         """Run the handler in the `with` block, and then write its completions, which lock their entries until the commit."""
-        raw = raw_connection(connection)
         # If the handler works on a snapshot, lease renewals go to a separate row. If they changed the entry's row, a handler that
         # outlasts one renewal could never commit. A takeover by another worker does change the entry's row, so it still makes the
         # handler's transaction roll back.
         claims = {(self._key(completion), completion.token) for completion in completions} if snapshot else set()
         self.in_snapshot.update(claims)
         try:
-            with handler_errors(connection), monitor.watching() if monitor else nullcontext():
-                yield
+            try:
+                with monitor or nullcontext(), driver.tracking():
+                    yield
+            except Exception as error:
+                if (failure := self._explain(driver, error, may_roll_back=not caller_commits)) is None:
+                    raise
+                raise failure from error
+            _check_usable(driver)
             limit = time_limit_for(completions, self._time_limit)
-            with self._watchdog.limit(raw, limit), history_errors(connection), checking_savepoint(connection):
+            with self._watchdog.limit(driver, limit), history_errors(driver), _checking_savepoint(driver):
                 if completions:
-                    self._complete(connection, completions, caller_commits)
+                    self._complete(driver, completions, caller_commits)
                 else:
-                    run(connection, RELEASE_SAVEPOINT)
-        except (HistoryUnavailableError, LeaseLostError):
-            raise
-        except Exception as error:
-            # After a deadlock, MySQL rolls back by itself. The handler may have caught that error, or its ORM may have replaced it.
-            if monitor is None or (outage := monitor.outage) is None:
-                raise
-            raise HistoryUnavailableError(f"the history's database: {type(outage).__name__}: {outage}") from error
+                    driver.execute(RELEASE_SAVEPOINT)
         finally:
             self.in_snapshot.difference_update(claims)
 
-    def _complete(self, connection: Any, completions: Sequence[Complete], caller_commits: bool) -> None:
-        batch = self._batch(connection)
-        if not caller_commits and self._source.may_commit_directly(connection) and batch.complete_and_commit(completions):
-            self._source.mark_committed(connection)
+    def _explain(self, driver: Driver, error: Exception, *, may_roll_back: bool) -> Exception | None:
+        """Return the error to raise in place of the handler's, or None if the handler has simply failed.
+
+        An outage is detected even if the handler or its ORM has wrapped the error, but only on the handler's own connection.
+        """
+        if driver.has_committed:  # this comes first, because any rerun would repeat the committed work
+            return _ended_error(driver)
+        if driver.is_lost:
+            return DatabaseDisconnectedError(_outage_text(driver, error))
+        if driver.was_cancelled:  # unless the handler has an error of its own, it has only run into the closed connection
+            return IllegalStateError(CANCELLED_TEXT) if _is_refusal(error) or is_ended_transaction(error) else None
+        outage = driver.outage_in(error) or _rolled_back_by(driver)
+        has_ended = may_roll_back and self._has_ended(driver)
+        if has_ended and driver.ended_with_commit():
+            return _ended_error(driver)
+        if outage is not None:
+            return HistoryUnavailableError(_outage_text(driver, outage))
+        # An ORM's savepoint has ended with the transaction.
+        return _ended_error(driver) if has_ended and any(map(_is_missing_savepoint, causes(error))) else None
+
+    def _has_ended(self, driver: Driver) -> bool:
+        """Return whether a failed handler is seen to have ended its transaction. Otherwise, this may undo the handler's work."""
+        if driver.is_closed or driver.is_streaming or getattr(driver.connection, "closed", False):
+            return False
+        try:
+            with self._watchdog.limit(driver, self._time_limit):
+                driver.execute(ROLL_BACK_TO_SAVEPOINT)
+        except (*driver.errors, DatabaseDisconnectedError) as error:
+            return _is_missing_savepoint(driver_error(error))
+        return False
+
+    def _complete(self, driver: Driver, completions: Sequence[Complete], caller_commits: bool) -> None:
+        batch = self._batch(driver)
+        if not caller_commits and self._source.may_commit_directly(driver) and batch.complete_and_commit(completions):
+            self._source.mark_committed(driver)
         else:
             commit_within = self.lease_of(completions) if caller_commits else self._time_limit
-            batch.complete(completions, dialect_of(connection).end_handler(connection, commit_within, resets=not caller_commits))
+            batch.complete(completions, dialect_of(driver).end_handler(driver, commit_within, resets=not caller_commits))
         self._transactional_triggers.add(completions[0].trigger)
 
     def _key(self, command: Command) -> Key:
         return (self._namespace, command.trigger, command.source, command.id)
+
+
+def _check_usable(driver: Driver) -> None:
+    """Raise an error if a handler that has returned has left its connection unable to commit."""
+    if driver.has_committed:
+        raise _ended_error(driver)
+    if driver.is_lost:
+        raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
+    if driver.was_cancelled:
+        raise IllegalStateError(CANCELLED_TEXT)
+    # The handler has closed the connection, for example with psycopg's `with connection:`.
+    if driver.is_closed or getattr(driver.connection, "closed", False):
+        raise IllegalStateError(TRANSACTION_ENDED_TEXT)
+    if driver.is_streaming:
+        raise IllegalStateError(UNFINISHED_STREAM_TEXT)
+
+
+@contextmanager
+def _checking_savepoint(driver: Driver) -> Iterator[None]:
+    """Raise IllegalStateError if releasing the savepoint fails because the handler has ended or aborted the transaction."""
+    try:
+        yield
+    except driver.errors as error:
+        if _is_missing_savepoint(cause := driver_error(error)):
+            if (outage := _rolled_back_by(driver)) is not None:
+                raise HistoryUnavailableError(_outage_text(driver, outage)) from error
+            raise _ended_error(driver) from error
+        if sqlstate(cause) == _ABORTED_SQLSTATE:
+            raise IllegalStateError(ABORTED_TEXT) from error
+        raise
+
+
+def _rolled_back_by(driver: Driver) -> BaseException | None:
+    """Return the error, such as a deadlock, with which the server may have ended the transaction, even if the handler caught it."""
+    return driver.outages[-1] if driver.rolls_back_on_outage and driver.outages else None
+
+
+def _is_refusal(error: BaseException) -> bool:
+    """Return whether SQLAlchemy has refused a statement because its connection is closed."""
+    return type(error).__name__ in ("PendingRollbackError", "ResourceClosedError")
+
+
+def _is_missing_savepoint(error: BaseException) -> bool:
+    return sqlstate(error) in _NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(error)
+
+
+def _ended_error(driver: Driver) -> IllegalStateError:
+    return IllegalStateError(TRANSACTION_ENDED_TEXT + driver.ended_advice)
+
+
+def _outage_text(driver: Driver, error: BaseException) -> str:
+    *_, reported = error, *(cause for cause in causes(error) if isinstance(cause, driver.errors[0]))
+    return f"the history's database: {type(reported).__name__}: {describe_error(reported)}"

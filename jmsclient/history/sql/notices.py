@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import quote
 
 from jmsclient.history.notices import Notice
-from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Transaction, run
 
 TABLE = "jmsclient_notices"

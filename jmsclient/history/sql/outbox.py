@@ -24,7 +24,7 @@ from jmsclient.history.outbox import (
     Row,
 )
 from jmsclient.history.sql import tables
-from jmsclient.history.sql.dialects import dialect_named, dialect_of
+from jmsclient.history.sql.dialect import dialect_named, dialect_of
 from jmsclient.history.sql.drivers import Result, Transaction, history_errors, run
 from jmsclient.history.sql.statements import KEY_INDEX, ORDER_INDEX
 

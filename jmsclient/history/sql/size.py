@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsclient.history.size import RATE_WINDOW, HistorySize, rate_window
-from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import run
 
 MIN_ROWS = 1000

@@ -1,4 +1,4 @@
-"""The connections and transactions of `SqlHistory`, from a SQLAlchemy Engine or from a function that connects."""
+"""The connections and transactions of `SqlHistory`: the part that all sources share, and the source for a connect function."""
 
 from __future__ import annotations
 
@@ -7,18 +7,16 @@ import contextvars
 import math
 import os
 import random
-import sqlite3
-import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent import futures
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from jmsclient.concurrency.thread_pool import ThreadPool
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.contract import TransactionStyle
 from jmsclient.history.failures import (
     ConnectionsExhaustedError,
@@ -30,26 +28,14 @@ from jmsclient.history.failures import (
     mysql_error_number,
     sqlstate,
 )
-from jmsclient.history.sql.dialects import dialect_of
-from jmsclient.history.sql.drivers import (
-    DRIVERS,
-    autocommits,
-    driver_name,
-    driver_of,
-    errors_of,
-    history_errors,
-    is_closed,
-    is_streaming,
-    raw_connection,
-    run,
-    set_autocommit,
-)
-from jmsclient.history.sql.sqlite_pool import SqlitePool
-from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
+from jmsclient.history.sql.dialect import dialect_of
+from jmsclient.history.sql.drivers import Driver, driver_of, history_errors
+from jmsclient.history.sql.sqlite.pool import SqlitePool, opens_sqlite
+from jmsclient.history.sql.watchdog import TICK, Watchdog
 
+T = TypeVar("T")
 IDLE_TIMEOUT = 5.0
 """The seconds after which an unused connection to a server is closed, long before a firewall would drop it."""
-_WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
 
 def connect_error(error: Exception) -> HistoryUnavailableError:
@@ -70,16 +56,17 @@ def connect_error(error: Exception) -> HistoryUnavailableError:
     return failure
 
 
-def reset_session(raw: Any, watchdog: Watchdog, limit: float) -> bool:
-    """Undo what a transaction has changed in a driver connection's session. If that fails, disconnect it and return False."""
-    dialect = dialect_of(raw)
-    if not dialect.needs_reset(raw):
+def reset_session(connection: Any, watchdog: Watchdog, limit: float) -> bool:
+    """Undo what a transaction has changed in a connection's session. If that fails, disconnect it and return False."""
+    driver = driver_of(connection)
+    dialect = dialect_of(driver)
+    if not dialect.needs_reset(driver):
         return True
     try:
-        with watchdog.limit(raw, limit), history_errors(raw):
-            dialect.reset(raw)
+        with watchdog.limit(driver, limit), history_errors(driver):
+            dialect.reset(driver)
     except HistoryUnavailableError:
-        disconnect(raw)
+        driver.disconnect()
         return False
     return True
 
@@ -92,13 +79,15 @@ class SqlSource(ABC):
 
     styles: tuple[TransactionStyle, ...] = ("plain",)
     """The kinds of handler that can use the connections."""
+    run_on_loop: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]] | None = None
+    """See `DocumentHistory.run_on_loop`."""
 
     def __init__(self, watchdog: Watchdog, limit: float) -> None:
         self._watchdog = watchdog
         self._time_limit = limit
         self._process = os.getpid()
         self._connect_threads = _connector_pool()
-        self._handler_connections: set[Any] = set()
+        self._handler_connections: set[Driver] = set()
         """The connections that handlers are using."""
         self._is_committed: dict[Any, bool] = {}
         """The lent connections, each with whether the history has committed its transaction."""
@@ -108,7 +97,7 @@ class SqlSource(ABC):
     @contextmanager
     def transaction(
         self, limit: float | None = None, *, wait: float | None = None, writes: bool = True, flush: bool = True
-    ) -> Iterator[Any]:
+    ) -> Iterator[Driver]:
         """Lend a connection in a new transaction. Commit at the end of the block, or roll back if it raises.
 
         Args:
@@ -118,83 +107,88 @@ class SqlSource(ABC):
             writes: Whether SQLite takes the write lock at the start.
             flush: If false, SQLite may commit without waiting for the disk.
         """
-        connection = self._connect(for_handler=limit is None)
-        raw = raw_connection(connection)
-        self._is_committed[connection] = False
+        driver = self._connect(for_handler=limit is None)
+        self._is_committed[driver] = False
         try:
-            with self._watchdog.limit(raw, limit or self._time_limit), history_errors(connection):
-                self._begin(connection)
-                if driver_of(raw) == "sqlite3":
-                    self._begin_sqlite(raw, wait, writes, flush)
+            with self._watchdog.limit(driver, limit or self._time_limit), history_errors(driver):
+                self._begin(driver, wait, writes, flush)
                 if limit is not None:
-                    yield connection
-                    if not self._is_committed.get(connection):
-                        self._commit(connection)
+                    yield driver
+                    if not self._is_committed[driver]:
+                        self._commit(driver)
             if limit is None:
-                self._handler_connections.add(connection)
-                yield connection
-                if not self._is_committed.get(connection):
-                    with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
-                        self._commit(connection)
+                self._handler_connections.add(driver)
+                yield driver
+                if not self._is_committed[driver]:
+                    with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
+                        self._commit(driver)
         except BaseException as error:
-            self._roll_back(connection, raw, error)
+            self._roll_back(driver, error)
             raise
         finally:
-            self._handler_connections.discard(connection)
-            self._is_committed.pop(connection, None)
-        if reset_session(raw, self._watchdog, self._time_limit):
-            self._release(connection)
+            self._handler_connections.discard(driver)
+            del self._is_committed[driver]
+        if reset_session(driver, self._watchdog, self._time_limit):
+            self._release(driver)
         else:
-            self._discard(connection, raw, reusable=False)
+            self._discard(driver, reusable=False)
 
-    @contextmanager
-    def lend_async(self, connection: Any) -> Iterator[Any]:
-        """Yield the connection through which an async handler uses the open transaction of a psycopg connection."""
-        if driver_of(connection) != "psycopg":
-            raise ConfigurationError("an `async def` handler's transaction needs psycopg or an AsyncEngine")
-        from jmsclient.history.sql.psycopg_twins import async_twin, shared
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function that runs one of the history's own transactions, on the thread where its statements are cheapest.
 
-        with shared(connection, twin := async_twin(connection)):
-            yield twin
+        The function must not block in any other way.
+        """
+        return function()
 
-    def may_commit_directly(self, connection: Any) -> bool:
+    def call_blocking(self, function: Callable[[], T]) -> T:
+        """Call a function that may block, without blocking an event loop on which the caller runs."""
+        return function()
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep without blocking an event loop on which the caller runs."""
+        time.sleep(seconds)
+
+    def may_commit_directly(self, driver: Driver) -> bool:
         """Return whether this source has lent the connection and allows `direct_commits`."""
-        return self.direct_commits and connection in self._is_committed
+        return self.direct_commits and driver in self._is_committed
 
-    def mark_committed(self, connection: Any) -> None:
+    def mark_committed(self, driver: Driver) -> None:
         """Record that the history has committed the transaction of a lent connection."""
-        self._is_committed[connection] = True
+        self._is_committed[driver] = True
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
         self._connect_threads.shutdown(TICK)
 
-    def _connect(self, *, for_handler: bool) -> Any:
+    def _connect(self, *, for_handler: bool) -> Driver:
         """Return a connection. If the server has no free connection, wait within the time limit.
 
         A call for a handler leaves one idle connection in the pool. Without that connection, the history could not renew the
         handlers' leases while the server has no free connection.
         """
-        if self._process != os.getpid():
-            self._reset_after_fork()
+        self._check_process()
         waited = 0.0
-        while (connection := self._take(keep_spare=for_handler and bool(self._handler_connections or not waited))) is None:
+        while (driver := self._take(keep_spare=for_handler and bool(self._handler_connections or not waited))) is None:
             try:
-                if (connection := self._open_in_time(for_handler=for_handler)) is not None:
+                if (driver := self._open_in_time(for_handler=for_handler)) is not None:
                     break
             except ConnectionsExhaustedError:
                 if waited >= self._time_limit / 2:
                     raise
-                time.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  # jitter
+                self.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  # jitter
                 waited += pause
-        return connection
+        return driver
+
+    def _check_process(self) -> None:
+        if self._process != os.getpid():
+            self._reset_after_fork()
 
     def _reset_after_fork(self) -> None:
         self._process, self._connect_threads = os.getpid(), _connector_pool()
 
-    def _open_in_time(self, *, for_handler: bool) -> Any | None:
+    def _open_in_time(self, *, for_handler: bool) -> Driver | None:
         """Run `_open` on another thread with a timeout, because the application's function or engine cannot be interrupted."""
-        attempt: futures.Future[Any] = futures.Future()
+        attempt: futures.Future[Driver | None] = futures.Future()
         context = contextvars.copy_context()
 
         def connect() -> None:
@@ -213,59 +207,42 @@ class SqlSource(ABC):
                 raise DatabaseDisconnectedError(text) from None
             raise
 
-    def _release_late(self, attempt: futures.Future[Any]) -> None:
-        if attempt.exception() is None and attempt.result() is not None:
-            self._release(attempt.result())
+    def _release_late(self, attempt: futures.Future[Driver | None]) -> None:
+        if attempt.exception() is None and (driver := attempt.result()) is not None:
+            self._release(driver)
 
-    def _roll_back(self, connection: Any, raw: Any, error: BaseException) -> None:
-        # If the handler has returned the connection to the engine, do not roll back, because another thread may be using it.
-        if connection is not raw and connection.closed:
-            return
+    def _commit(self, driver: Driver) -> None:
+        driver.commit()
+
+    def _roll_back(self, driver: Driver, error: BaseException) -> None:
         # A rollback would block forever if the handler has left a stream of rows unfinished.
-        reusable = not is_streaming(raw)
+        reusable = not driver.is_streaming
         try:
             if reusable:
-                with self._watchdog.limit(raw, self._time_limit):
-                    # Also roll back the driver's connection, because an AUTOCOMMIT engine may skip the rollback.
-                    for target in dict.fromkeys((connection, raw)):
-                        with contextlib.suppress(*errors_of(connection)):
-                            target.rollback()
-                reusable = reset_session(raw, self._watchdog, self._time_limit)
+                with self._watchdog.limit(driver, self._time_limit):
+                    driver.roll_back()
+                reusable = reset_session(driver, self._watchdog, self._time_limit)
         finally:
             # After a write outage, a new connection may reach the new primary.
-            self._discard(connection, raw, reusable=reusable and not any(map(is_write_outage, causes(error))))
-
-    def _begin_sqlite(self, raw: Any, busy_timeout: float | None, writes: bool, flush: bool) -> None:
-        """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
-        if raw.in_transaction:  # the driver began this transaction, and it is still empty
-            raw.execute("COMMIT")
-        self._configure_sqlite(raw, busy_timeout, flush)
-        raw.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
-
-    def _configure_sqlite(self, raw: Any, busy_timeout: float | None, flush: bool) -> None:
-        if busy_timeout is not None:
-            raw.execute(f"PRAGMA busy_timeout = {int(busy_timeout * 1000)}")
+            self._discard(driver, reusable=reusable and not any(map(is_write_outage, causes(error))))
 
     @abstractmethod
-    def _take(self, *, keep_spare: bool) -> Any | None:
+    def _take(self, *, keep_spare: bool) -> Driver | None:
         """Return a connection that is available without contacting a server, or None. `keep_spare` leaves one connection idle."""
 
     @abstractmethod
-    def _open(self) -> Any | None:
+    def _open(self) -> Driver | None:
         """Open a connection that another thread can use, or return None if the caller must call `_take` again."""
 
     @abstractmethod
-    def _begin(self, connection: Any) -> None: ...
+    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None: ...
 
     @abstractmethod
-    def _commit(self, connection: Any) -> None: ...
-
-    @abstractmethod
-    def _release(self, connection: Any) -> None:
+    def _release(self, driver: Driver) -> None:
         """Keep a connection for the next transaction."""
 
     @abstractmethod
-    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
+    def _discard(self, driver: Driver, *, reusable: bool) -> None:
         """Dispose of a connection whose transaction has failed."""
 
 
@@ -274,24 +251,24 @@ def _connector_pool() -> ThreadPool:
 
 
 class DriverSource(SqlSource):
-    """Pools the connections that `connect` opens. Connections to a server move between threads, but SQLite's do not."""
+    """Pools the connections that `connect` opens. Connections to a server move between threads, but the others do not."""
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
         self.direct_commits = True
         self._connect_function = connect
         self._idle: dict[Any, int] = {}
-        """The idle connections, each with the timer that closes it.
+        """The idle connections to a server, each with the timer that closes it.
 
         The newest is reused first, so that spare connections expire.
         """
-        self._sqlite = SqlitePool()
-        self._is_sqlite = _opens_sqlite(connect)
+        self._per_thread = SqlitePool()
+        self._has_server = not opens_sqlite(connect)
         self._closed = False
 
     def close(self) -> None:
         self._closed = True
-        self._sqlite.close()
+        self._per_thread.close()
         self._close_idle()
         super().close()
 
@@ -299,59 +276,56 @@ class DriverSource(SqlSource):
         super()._reset_after_fork()
         self._idle = {}  # these connections belong to the parent process
 
-    def _configure_sqlite(self, raw: Any, busy_timeout: float | None, flush: bool) -> None:
-        if not self._sqlite.configure(raw, busy_timeout, flush):
-            super()._configure_sqlite(raw, busy_timeout, flush)
-
-    def _take(self, *, keep_spare: bool) -> Any | None:
-        if self._is_sqlite:
-            return self._sqlite.take() or self._create_connection()
+    def _take(self, *, keep_spare: bool) -> Driver | None:
+        if not self._has_server:
+            connection = self._per_thread.take()
+            return self._create_connection() if connection is None else driver_of(connection)
         return None if keep_spare and len(self._idle) < 2 else self._take_idle()
 
-    def _take_idle(self) -> Any | None:
+    def _take_idle(self) -> Driver | None:
         try:
             connection, timer = self._idle.popitem()
         except KeyError:
             return None
         self._watchdog.cancel(timer)
-        return connection
+        return driver_of(connection)
 
-    def _open(self) -> Any | None:
-        connection = self._create_connection()
-        if self._is_sqlite:  # only the thread that opened a SQLite connection may use it
-            self._close(connection)
-            return None
-        return connection
+    def _open(self) -> Driver | None:
+        if (driver := self._create_connection()).has_server:
+            return driver
+        self._close(driver)  # only this thread could use it
+        return None
 
-    def _create_connection(self) -> Any:
+    def _create_connection(self) -> Driver:
         try:
             connection = self._connect_function()
         except Exception as error:  # noqa: BLE001  # the application's function may raise any error
             raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
-        self._is_sqlite = driver_of(connection) == "sqlite3"
-        if not self._is_sqlite:
-            with self._watchdog.limit(connection, self._time_limit), history_errors(connection):
-                # The connect function may have run queries, and the isolation level cannot be set in their open transaction.
-                connection.commit()
-        return connection
+        driver = driver_of(connection)
+        self._has_server = driver.has_server
+        try:
+            driver.check()
+            if driver.has_server:
+                with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
+                    # The connect function may have run queries, and the isolation level cannot be set in their open transaction.
+                    driver.commit()
+        except BaseException:
+            self._close(driver)
+            raise
+        return driver
 
-    def _begin(self, connection: Any) -> None:
-        if driver_of(connection) != "sqlite3" and autocommits(connection):
-            set_autocommit(connection, False)
+    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None:
+        if driver.has_server and driver.autocommit:
+            driver.set_autocommit(False)
+        driver.begin(writes=writes, wait=wait, configure=partial(self._per_thread.configure, driver.raw, wait, flush))
 
-    def _commit(self, connection: Any) -> None:
-        if getattr(connection, "autocommit", None) is True:  # in this mode, sqlite3's commit() does nothing
-            run(connection, "COMMIT")
-        else:
-            connection.commit()
-
-    def _release(self, connection: Any) -> None:
-        if not self._is_sqlite:
-            self._keep(connection)
+    def _release(self, driver: Driver) -> None:
+        if driver.has_server:
+            self._keep(driver.connection)
             if self._closed:
                 self._close_idle()
-        elif not self._sqlite.release(connection, reusable=True):
-            self._close(connection)
+        elif not self._per_thread.release(driver.connection, reusable=True):
+            self._close(driver)
 
     def _keep(self, connection: Any) -> None:
         self._idle[connection] = self._watchdog.after(IDLE_TIMEOUT, partial(self._expire, connection))
@@ -364,107 +338,19 @@ class DriverSource(SqlSource):
         if self._handler_connections and not self._idle:
             self._keep(connection)
         else:
-            self._close(connection)
+            self._close(driver_of(connection))
 
-    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
+    def _discard(self, driver: Driver, *, reusable: bool) -> None:
         # After a restart or failover, every idle connection is dead too, and each would fail one more call.
-        if is_closed(raw) or not reusable:
+        if driver.is_closed or not reusable:
             self._close_idle()
-        if not self._sqlite.release(connection, reusable=False):
-            self._close(connection)
+        if not self._per_thread.release(driver.connection, reusable=False):
+            self._close(driver)
 
     def _close_idle(self) -> None:
-        while (connection := self._take_idle()) is not None:
-            self._close(connection)
+        while (driver := self._take_idle()) is not None:
+            self._close(driver)
 
-    def _close(self, connection: Any) -> None:
-        with contextlib.suppress(*errors_of(connection)):
-            connection.close()
-
-
-def _opens_sqlite(connect: Any) -> bool:
-    """Return whether a function evidently opens SQLite connections. Otherwise, its first connection determines the driver."""
-    function = getattr(connect, "func", connect)
-    if isinstance(function, type):
-        return driver_name(function) == "sqlite3"
-    return function is sqlite3.connect or not (DRIVERS.keys() - {"sqlite3"}) & sys.modules.keys()
-
-
-class EngineSource(SqlSource):
-    """Takes connections from the pool of a SQLAlchemy Engine."""
-
-    styles = ("plain", "Session")
-
-    def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
-        super().__init__(watchdog, limit)
-        self._engine = engine
-        self._recently_used_until = 0.0
-        """The time until which the pool counts as recently used. A commit extends it, and a failure resets it."""
-        self._attempts: set[object] = set()
-
-    def _take(self, *, keep_spare: bool) -> Any | None:
-        """Take a connection on this thread if that needs no round trip to a server, which saves two thread switches.
-
-        No round trip is needed for SQLite, or for a recently used pool that has an idle connection and does not ping it.
-        """
-        pool = self._engine.pool
-        idle = time.monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
-        ready = idle and not getattr(pool, "_pre_ping", False)
-        return self._open() if ready or self._engine.dialect.name == "sqlite" else None
-
-    def _open_in_time(self, *, for_handler: bool) -> Any | None:
-        """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
-
-        An attempt that times out although the pool had a free slot is stuck in `connect` or `pool_pre_ping`. It would occupy that
-        slot for minutes.
-        """
-        self._attempts.add(attempt := object())
-        pool, has_slot = self._engine.pool, free_slots(self._engine.pool) >= len(self._attempts)
-        try:
-            return super()._open_in_time(for_handler=for_handler)
-        except DatabaseDisconnectedError:
-            if has_slot and self._engine.pool is pool:
-                self._engine.dispose()
-            raise
-        finally:
-            self._attempts.discard(attempt)
-
-    def _open(self) -> Any:
-        try:
-            connection = self._engine.connect()
-        except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
-            raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
-        driver_of(connection)
-        return connection
-
-    def _begin(self, connection: Any) -> None:
-        raw = raw_connection(connection)
-        # With autocommit, SQLAlchemy would begin no transaction, and locks would be released at once.
-        if autocommits(raw):
-            connection.info[_WAS_AUTOCOMMIT] = True
-            set_autocommit(raw, False)
-        connection.begin()
-
-    def _commit(self, connection: Any) -> None:
-        connection.commit()
-        self._recently_used_until = time.monotonic() + TICK
-
-    def _release(self, connection: Any) -> None:
-        with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
-            if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
-                set_autocommit(raw_connection(connection), True)
-
-    def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
-        """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
-        self._recently_used_until = 0.0
-        if driver_of(raw) != "sqlite3" and (is_closed(raw) or not reusable):
-            connection.invalidate()
-        self._release(connection)
-
-
-def free_slots(pool: Any) -> float:
-    """Return how many more connections a SQLAlchemy pool can lend without waiting, or 0 if it does not count its connections."""
-    if not hasattr(pool, "checkedout"):
-        return 0
-    overflow = getattr(pool, "_max_overflow", 0)
-    return math.inf if overflow < 0 else int(pool.size() + overflow - pool.checkedout())
+    def _close(self, driver: Driver) -> None:
+        with contextlib.suppress(*driver.errors):
+            driver.connection.close()

@@ -37,16 +37,10 @@ from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDiscon
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
-from jmsclient.history.sql.dialects import dialect_of
-from jmsclient.history.sql.drivers import (
-    TIMEOUT_MARGIN,
-    atomic,
-    history_errors,
-    raw_connection,
-    run,
-)
+from jmsclient.history.sql.dialect import dialect_of
+from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, Driver, atomic, driver_of, history_errors, run
 from jmsclient.history.sql.failover import FailoverDetector
-from jmsclient.history.sql.handler_runs import HandlerRuns, time_limit_for
+from jmsclient.history.sql.handler_runs import HandlerRuns, SqlTransaction, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import list_namespaces, parked_from_row
 from jmsclient.history.sql.size import measure_size
@@ -110,10 +104,12 @@ class SqlHistory(DocumentHistory):
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._time_limit)
         self.transaction_styles = self._source.styles
+        self.run_on_loop = self._source.run_on_loop
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
         """The time at which a transaction last lost its connection. Reset to None once no commit is waiting for a standby."""
+        self._last_exchange_failed = False
         self._store_clock = tables.StoreClock(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
@@ -145,11 +141,24 @@ class SqlHistory(DocumentHistory):
         self.prepare()
         self._failover.watch()
         flush = not all(map(self._runs.may_skip_flush, commands))
-        with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as connection:
-            if flush or (replies := self._claim_and_commit(connection, cast("Sequence[Claim]", commands))) is None:
+        # A direct claim has no limit on the server's side for a locked table, so repeating it would use up the connections.
+        directly = not (flush or self._last_exchange_failed)
+
+        def apply() -> list[Reply]:
+            with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as connection:
+                if directly and (replies := self._claim_and_commit(connection, cast("Sequence[Claim]", commands))) is not None:
+                    return replies
                 preamble = dialect_of(connection).limit_transaction(connection, self._timeout, flush=flush)
                 since_loss = self._failover.since_loss(connection, commands, preamble)
-                replies = self._batch(connection).exchange(commands, preamble, since_loss)
+                return self._batch(connection).exchange(commands, preamble, since_loss)
+
+        try:
+            with self._connection_slot():
+                replies = self._source.call(apply)
+        except HistoryUnavailableError:
+            self._last_exchange_failed = True
+            raise
+        self._last_exchange_failed = False
         if self._has_server:
             self._failover.record_batch(commands, replies)
             self._runs.record_claims(commands, replies)
@@ -228,29 +237,32 @@ class SqlHistory(DocumentHistory):
     @contextmanager
     def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
         with self.lent_transaction(lambda *_: self._source.transaction(), completion) as transaction:
-            if current_bridge() is None:
+            if self.run_on_loop or current_bridge() is None:
                 yield transaction
             else:  # this thread works for an async handler
-                with self._source.lend_async(transaction.connection) as connection:
-                    yield HistoryTransaction(connection)
+                with transaction.driver.lend_async() as connection:
+                    transaction.connection = connection
+                    yield transaction
 
     @contextmanager
-    def lent_transaction(self, lend: Lender, completion: Completions) -> Iterator[HistoryTransaction]:
+    def lent_transaction(self, lend: Lender, completion: Completions) -> Iterator[SqlTransaction]:
         """Open a transaction like `transaction`, but on a connection that `lend` provides.
 
         This method is for framework integrations such as the Django app. Applications do not call it.
         """
-        self.prepare()
+        if not self._prepared:
+            self._source.call_blocking(self.prepare)
         completions = as_completions(completion)
-        transaction_context, connection, handler_context = self._begin(lend, completions)
+        transaction_context, driver, handler_context = self._begin(lend, completions)
         try:
             with transaction_context, handler_context:
-                yield HistoryTransaction(connection)
-        except DatabaseDisconnectedError:
-            self._disconnected_at = time.monotonic()
-            raise
-        except HistorySetupError as error:
-            if self._has_server and "jmsclient_entries" in str(error) and self._may_update_entries():
+                yield SqlTransaction(driver)
+        except BaseException as error:
+            if is_lost := isinstance(error, DatabaseDisconnectedError):
+                self._disconnected_at = time.monotonic()
+            self._runs.record_failure(driver, completions, is_lost=is_lost)
+            is_denied = isinstance(error, HistorySetupError) and self._has_server and "jmsclient_entries" in str(error)
+            if is_denied and self._source.call_blocking(self._may_update_entries):
                 raise IllegalStateError(ENTRIES_NOT_WRITABLE_TEXT) from error
             raise
         self._failover.record_completion(completions[-1] if completions else None)
@@ -273,17 +285,17 @@ class SqlHistory(DocumentHistory):
         """
         self._check_open()
         completions = as_completions(completion)
-        raw = raw_connection(connection)
+        driver = driver_of(connection)
         try:
             if completions:
                 with history_errors(connection):
                     self._create_tables_in(connection)
-            with self._runs.prepare(connection, completions, caller_commits=True):
-                yield HistoryTransaction(connection)
+            with self._runs.prepare(driver, completions, caller_commits=True):
+                yield SqlTransaction(driver)
         finally:
-            reset_session(raw, self._watchdog, self._time_limit)
+            reset_session(driver, self._watchdog, self._time_limit)
 
-    def _begin(self, lend: Lender, completions: Sequence[Complete]) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
+    def _begin(self, lend: Lender, completions: Sequence[Complete]) -> tuple[ExitStack, Driver, AbstractContextManager[None]]:
         """Begin a handler's transaction. Wait for a free connection, and retry lost connections for up to one lease.
 
         Returns:
@@ -294,10 +306,10 @@ class SqlHistory(DocumentHistory):
             self._check_open()
             try:
                 with ExitStack() as block:
-                    connection = block.enter_context(lend(self._watchdog, self._time_limit))
-                    handler_context = self._runs.prepare(connection, completions, caller_commits=False)
+                    driver = driver_of(block.enter_context(lend(self._watchdog, self._time_limit)))
+                    handler_context = self._runs.prepare(driver, completions, caller_commits=False)
                     self.transaction_standstill = None
-                    return block.pop_all(), connection, handler_context
+                    return block.pop_all(), driver, handler_context
             except ConnectionsExhaustedError as error:
                 self._report_shortage(error)
             except DatabaseDisconnectedError:
@@ -305,7 +317,7 @@ class SqlHistory(DocumentHistory):
                     raise
             if (bridge := current_bridge()) is not None:
                 bridge.raise_if_cancelled()
-            time.sleep(TICK)
+            self._source.sleep(TICK)
 
     def complete_in(
         self,
@@ -432,7 +444,7 @@ class SqlHistory(DocumentHistory):
             if self._create and not dialect.has_transactional_ddl:  # a handler's transaction could not create these tables
                 self.outbox.try_create(connection)
             self._has_server = self._failover.enabled = dialect.has_server
-            self._dead_transaction_check_at = math.inf if dialect.ends_dead_transactions else 0.0
+            self._dead_transaction_check_at = 0.0 if dialect.has_server else math.inf
             self._may_be_unshared = tables.is_in_memory(connection)
             self._store_clock.now(connection)
         if self._may_be_unshared and not self._is_shared_between_threads():
@@ -456,20 +468,16 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def _limited_transaction(self, *, writes: bool) -> Iterator[Any]:
-        with self._connection(self._time_limit, writes=writes) as connection:
+        with self._connection_slot(), self._connection(self._time_limit, writes=writes) as connection:
             tables.set_timeouts(connection, self._timeout)
             yield connection
 
     @contextmanager
     def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
-        self._check_open()
-        needs_slot = self._has_server
-        if needs_slot and not self._connection_slots.acquire(timeout=self._time_limit):
-            raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._time_limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
-                if writes and needs_slot and (disconnected_at := self._disconnected_at) is not None:
+                if writes and self._has_server and (disconnected_at := self._disconnected_at) is not None:
                     dialect_of(connection).check_commits(connection, time.monotonic() - disconnected_at, self._timeout)
                     if self._disconnected_at == disconnected_at:
                         self._disconnected_at = None
@@ -477,6 +485,15 @@ class SqlHistory(DocumentHistory):
         except DatabaseDisconnectedError:
             self._disconnected_at = time.monotonic()
             raise
+
+    @contextmanager
+    def _connection_slot(self) -> Iterator[None]:
+        self._check_open()
+        needs_slot = self._has_server
+        if needs_slot and not self._connection_slots.acquire(timeout=self._time_limit):
+            raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._time_limit:g} s")
+        try:
+            yield
         finally:
             if needs_slot:
                 self._connection_slots.release()

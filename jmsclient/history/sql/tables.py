@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from jmsclient.history.entries import Renew
-from jmsclient.history.sql.dialects import dialect_named, dialect_of
-from jmsclient.history.sql.drivers import database_of, run
+from jmsclient.history.sql.dialect import dialect_named, dialect_of
+from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.rows import Key
 from jmsclient.system.boot_clock import BootClock
 
@@ -46,8 +46,8 @@ def create(connection: Any, statements: Sequence[str] = ()) -> None:
 
 
 def is_in_memory(connection: Any) -> bool:
-    """Return whether this is an in-memory SQLite database, which other connections may not share."""
-    return database_of(connection) == "sqlite" and not run(connection, "PRAGMA database_list").rows[0][2]
+    """Return whether this is an in-memory database, which other connections may not share."""
+    return dialect_of(connection).is_in_memory(connection)
 
 
 class StoreClock:
@@ -86,9 +86,7 @@ class StoreClock:
 
 def uses_snapshot(connection: Any) -> bool:
     """Return whether the open transaction fails if it writes a row that changed after its first query."""
-    if database_of(connection) != "postgresql":
-        return False
-    return run(connection, "SHOW transaction_isolation").rows[0][0] in ("repeatable read", "serializable")
+    return dialect_of(connection).uses_snapshot(connection)
 
 
 def renewal_key(key: Key) -> Key:

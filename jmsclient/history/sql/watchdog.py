@@ -7,7 +7,6 @@ replication.
 from __future__ import annotations
 
 import itertools
-import socket
 import threading
 import time
 from collections.abc import Callable
@@ -16,7 +15,7 @@ from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history.failures import DatabaseDisconnectedError
-from jmsclient.history.sql.drivers import driver_of, socket_of
+from jmsclient.history.sql.drivers import driver_of
 from jmsclient.system.fork import forks
 
 TICK = 0.5
@@ -54,12 +53,10 @@ class Watchdog:
         with self._lock:  # wait until the action has ended
             return False
 
-    def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
-        """Return a context manager that disconnects the driver connection `raw` if its block takes longer than `seconds`.
-
-        It does nothing for SQLite, which has no server to wait for.
-        """
-        return nullcontext() if driver_of(raw) == "sqlite3" else _TimeLimit(self, lambda: raw, seconds)
+    def limit(self, connection: Any, seconds: float) -> AbstractContextManager[None]:
+        """Return a context manager that disconnects a connection to a server if its block takes longer than `seconds`."""
+        driver = driver_of(connection)
+        return _TimeLimit(self, lambda: driver, seconds) if driver.has_server else nullcontext()
 
     def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:
         """Return a context manager that disconnects the driver connection `raw()` if its block takes longer than `seconds`.
@@ -115,14 +112,8 @@ class _TimeLimit:
         self._watchdog, self._raw, self._seconds = watchdog, raw, seconds
 
     def __enter__(self) -> None:
-        self._timer = self._watchdog.after(self._seconds, lambda: disconnect(self._raw()))
+        self._timer = self._watchdog.after(self._seconds, lambda: driver_of(self._raw()).disconnect())
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if not self._watchdog.cancel(self._timer) and isinstance(error, Exception):
             raise DatabaseDisconnectedError(f"the history's database did not respond within {self._seconds:g} s") from error
-
-
-def disconnect(raw: Any) -> None:
-    """Make every call on a driver connection fail, from any thread. Does nothing if it is closed or has no socket."""
-    with suppress(Exception), socket.socket(fileno=socket.dup(socket_of(raw))) as duplicate:
-        duplicate.shutdown(socket.SHUT_RDWR)

@@ -1,7 +1,7 @@
 """Gives a handler a SQLAlchemy `Session` or `AsyncSession` inside its history transaction. Imports no SQLAlchemy.
 
 The session works in a savepoint. Its `commit` and `rollback` therefore end only that savepoint, and the worker alone ends the
-transaction.
+transaction. The worker does not call the session's `commit`, but fires its events before and after the real commit.
 
 Rules: TR-36.
 """
@@ -12,10 +12,17 @@ import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
-from jmsclient.errors import IllegalStateError
+from jmsclient.errors import ConfigurationError, IllegalStateError
+from jmsclient.events import logger_of
 from jmsclient.history.failures import TRANSACTION_ENDED_TEXT
+
+MAX_FLUSHES = 100
+"""How often event listeners may add objects during the last flush, as in SQLAlchemy's own `commit`."""
+
+logger = logger_of("trigger")
 
 
 def is_orm_session(hint: Any) -> bool:
@@ -30,33 +37,64 @@ def is_async_orm_session(hint: Any) -> bool:
 
 def with_orm_session(function: Callable[..., Any], position: int, session_class: type) -> Callable[..., Any]:
     """Wrap a handler so that it gets a session in place of the `HistoryTransaction` at `position`, and flush it afterwards."""
+    if (version := sys.modules["sqlalchemy"].__version__).startswith("1."):
+        raise ConfigurationError(f"a handler's session needs SQLAlchemy 2.0 or later, not {version}; take a HistoryTransaction")
+    is_async = is_async_orm_session(session_class)
+    base = sys.modules["sqlalchemy.ext.asyncio"].AsyncSession if is_async else sys.modules["sqlalchemy.orm"].Session
+    overrides_commit = session_class.commit is not base.commit  # type: ignore[attr-defined]
 
     def open_session(arguments: Sequence[Any]) -> Any:
+        transaction = arguments[position]
         # Objects must not expire at the handler's own `commit`, because an AsyncSession cannot reload them implicitly.
-        return session_class(arguments[position].connection, join_transaction_mode="create_savepoint", expire_on_commit=False)
+        session = session_class(transaction.connection, join_transaction_mode="create_savepoint", expire_on_commit=False)
+        transaction.after_end = partial(_end, session.sync_session if is_async else session, announces=not overrides_commit)
+        return session
 
     def call(*arguments: Any) -> Any:
         session = open_session(arguments)
-        try:
-            with _keeping_transaction(arguments[position].connection):
-                result = function(*arguments[:position], session, *arguments[position + 1 :])
+        with _keeping_transaction(arguments[position].connection):
+            result = function(*arguments[:position], session, *arguments[position + 1 :])
+        if overrides_commit:
             session.commit()
-        finally:
-            with suppress(Exception):  # this fails only after another error, which it must not hide
-                session.close()
+        else:
+            _prepare_commit(session)
         return result
 
     async def call_async(*arguments: Any) -> None:
         session = open_session(arguments)
-        try:
-            with _keeping_transaction(arguments[position].connection.sync_connection):
-                await function(*arguments[:position], session, *arguments[position + 1 :])
-            await session.commit()
-        finally:
-            with suppress(Exception):
-                await session.close()
+        with _keeping_transaction(arguments[position].connection.sync_connection):
+            await function(*arguments[:position], session, *arguments[position + 1 :])
+        # If the session has not used the connection yet, it no longer needs a savepoint.
+        session.sync_session.join_transaction_mode = "rollback_only"
+        await (session.commit() if overrides_commit else session.run_sync(_prepare_commit))
 
-    return call_async if is_async_orm_session(session_class) else call
+    return call_async if is_async else call
+
+
+def _prepare_commit(session: Any) -> None:
+    """Do what `Session.commit` does before it commits the connection."""
+    if not session.is_active:
+        session.commit()  # raises the error that says which flush has failed
+    while (savepoint := session.get_nested_transaction()) is not None:
+        savepoint.commit()
+    session.dispatch.before_commit(session)
+    for _ in range(MAX_FLUSHES):
+        session.flush()
+        if not (session.new or session.dirty or session.deleted):
+            return
+    raise IllegalStateError(f"the session still has changes after {MAX_FLUSHES} flushes; check its after_flush listeners")
+
+
+def _end(session: Any, committed: bool, *, announces: bool) -> None:
+    """Fire `after_commit` and close a session whose connection has ended its transaction."""
+    try:
+        if committed and announces:
+            session.dispatch.after_commit(session)
+    except Exception:
+        logger.exception("an after_commit listener failed; its message stays completed")
+    finally:
+        with suppress(Exception):  # this fails only after another error, which it must not hide
+            session.close()
 
 
 @contextmanager

@@ -12,7 +12,8 @@ import asyncio
 import inspect
 from _thread import get_ident
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -43,7 +44,7 @@ from jmsclient.trigger.execution.middleware_chain import Prepare, with_send_midd
 from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.execution.threads import HandlerThreads, ResumeLoop
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
-from jmsclient.trigger.execution.transaction import HandlerTransaction, history_transaction
+from jmsclient.trigger.execution.transaction import HandlerTransaction, await_in_transaction, history_transaction
 from jmsclient.trigger.state.call_record import (
     ABANDONED,
     COMMITTED,
@@ -332,12 +333,10 @@ class HandlerExecutor:
         return await_contained(coroutine) if self._timeout is None else self._timeout.wait_for(coroutine, job)
 
     async def _await_in_transaction(self, job: HandlerJob, arguments: Arguments) -> None:
-        """Run `_call_in_transaction` on a thread, and only the `async def` handler in this task.
-
-        A cancellation therefore interrupts the handler or prevents its start, but never interrupts the commit or the rollback.
-        """
+        """Call an `async def` handler inside the history's transaction, whose commit and rollback no cancellation interrupts."""
         assert self._loop is not None
-        call, bridge = job.call, TaskBridge()
+        assert self._declaration.history is not None
+        call, threads, run_on_loop = job.call, self._loop.transaction_threads, self._declaration.history.run_on_loop
 
         async def call_handler() -> None:
             try:
@@ -346,11 +345,22 @@ class HandlerExecutor:
                 requests = arguments.close()
             self._record_return(call, arguments, requests)
 
+        async def await_and_send() -> None:
+            await call_handler()
+            if call.outgoing:
+                await TaskBridge().run(partial(self._send, call, arguments.items), threads)
+
         def call_and_send() -> None:
             bridge.wait(call_handler)
             self._send_and_commit(call, arguments.items)
 
-        await bridge.run(partial(self._call_in_transaction, call, arguments, call_and_send), self._loop.transaction_threads)
+        if run_on_loop is None:  # the transaction runs on a thread, and only the handler in this task
+            bridge = TaskBridge()
+            await bridge.run(partial(self._call_in_transaction, call, arguments, call_and_send), threads)
+            return
+        await await_in_transaction(self._history_transaction(call, arguments), run_on_loop, await_and_send)
+        if call.follow_up is not None:
+            await TaskBridge().run(partial(self._send, call.follow_up, arguments.items), threads)
 
     async def _resolve_async(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
@@ -408,17 +418,23 @@ class HandlerExecutor:
 
     def _call_in_transaction(self, call: CallRecord, arguments: Arguments, call_and_send: Callable[[], None]) -> None:
         """Call a handler inside the history's transaction (TR-36), and then send the messages that its commit callbacks queued."""
+        with self._history_transaction(call, arguments):
+            call_and_send()
+        if call.follow_up is not None:
+            self._send(call.follow_up, arguments.items)
+
+    @contextmanager
+    def _history_transaction(self, call: CallRecord, arguments: Arguments) -> Iterator[None]:
+        """Run the block in the history's transaction, and accept the sends of its commit callbacks."""
         members = arguments.members
         try:
             with history_transaction(self._declaration, call, members):
-                call_and_send()
+                yield
                 for item, delivery in members:
                     delivery.after_commit = get_ident(), partial(self._send_after_commit, call, item.token)
         finally:
             for _, delivery in members:
                 delivery.after_commit = None
-        if call.follow_up is not None:
-            self._send(call.follow_up, arguments.items)
 
     def _send_after_commit(self, call: CallRecord, token: str, pending: PendingMessage) -> None:
         call.send_after_commit(self._prepare(token, pending))

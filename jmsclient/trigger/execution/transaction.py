@@ -2,7 +2,7 @@
 
 `HandlerTransaction` commits a transacted handler's sends with the acknowledgement of its message, or rolls back if the handler
 raises. The lane owns the session, and the handler has access to it during its call. `history_transaction` commits a handler's
-database changes with the history's `completed` entry, on the handler's thread.
+database changes with the history's `completed` entry, on the handler's thread or event loop.
 
 Rules: TR-36, TR-37, TR-62.
 """
@@ -11,11 +11,14 @@ from __future__ import annotations
 
 import logging
 from _thread import get_ident
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from typing import Any
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Clock
+from jmsclient.concurrency.uninterrupted import await_uninterrupted
 from jmsclient.errors import (
     ConnectionLostError,
     HistoryUnavailableError,
@@ -27,7 +30,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.events import emit
-from jmsclient.history.contract import Completions
+from jmsclient.history.contract import Completions, HistoryTransaction
 from jmsclient.history.entries import Complete
 from jmsclient.jms.core.connection_core import ConnectionCore
 from jmsclient.jms.sending.send_errors import is_outage
@@ -69,6 +72,7 @@ def history_transaction(declaration: Declaration, call: CallRecord, members: Mem
     assert declaration.history is not None
     completions = _completions(declaration, members)
     handler_error: BaseException | None = None
+    transaction: HistoryTransaction | None = None
     try:
         with declaration.history.transaction(_for_history(completions)) as transaction:
             for _, delivery in members:
@@ -83,12 +87,39 @@ def history_transaction(declaration: Declaration, call: CallRecord, members: Mem
                 for item, completion in completions.items():
                     completion.outgoing = item.outgoing
     except BaseException as error:
+        _notify_end(transaction, committed=False)
         if error is handler_error:
             raise
         failure = _wrap_history_error(error)
         call.fail(failure, CallPhase.TRANSACTION)
         raise failure  # noqa: B904  # `_wrap_history_error` has set the cause
     call.advance(RECORDED if len(completions) == len(members) else COMMITTED)
+    _notify_end(transaction, committed=True)
+
+
+def _notify_end(transaction: HistoryTransaction | None, *, committed: bool) -> None:
+    if (after_end := getattr(transaction, "after_end", None)) is not None:
+        after_end(committed)
+
+
+async def await_in_transaction(
+    transaction: AbstractContextManager[None],
+    run_on_loop: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]],
+    block: Callable[[], Awaitable[None]],
+) -> None:
+    """Await `block()` inside a history transaction that begins and ends on the event loop.
+
+    A cancellation interrupts the block or prevents its start, but never interrupts the commit or the rollback.
+    """
+    await run_on_loop(transaction.__enter__)
+    try:
+        await block()
+    except GeneratorExit:  # the loop was closed
+        raise
+    except BaseException as error:
+        await await_uninterrupted(run_on_loop(partial(transaction.__exit__, type(error), error, error.__traceback__)))
+        raise
+    await await_uninterrupted(run_on_loop(partial(transaction.__exit__, None, None, None)))
 
 
 def _completions(declaration: Declaration, members: Members) -> dict[WorkItem, Complete]:

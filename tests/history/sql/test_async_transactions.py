@@ -19,7 +19,7 @@ import sqlalchemy
 import uvloop
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, create_async_engine
 
-from jmsclient import Delivery, IllegalStateError, Message, Worker
+from jmsclient import Delivery, IllegalStateError, Message, Retry, TransientError, Worker
 from jmsclient.history import HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.outbox import Outbox
 from jmsclient.testing import ScriptedBackend
@@ -181,6 +181,88 @@ def test_handler_that_commits_fails(shop):
     shop.process("a")
     assert "committed or rolled back" in shop.dead_letter_properties()
     assert shop.calls == ["a"]
+
+
+@on(DRIVERS)
+def test_failed_handler_is_retried_after_its_own_rollback_but_not_after_its_own_commit(shop):
+    @shop.trigger(retry=Retry(1, first=0))
+    async def book(order: str, transaction: HistoryTransaction):
+        await shop.book(transaction.connection, order)
+        await (shop.query(transaction.connection, order) if order == "COMMIT" else getattr(transaction.connection, order)())
+        raise TransientError("the mail server is down")
+
+    shop.process("commit", "COMMIT", "rollback")
+    assert (sorted(shop.calls), shop.booked) == (["COMMIT", "commit", "rollback", "rollback"], ["COMMIT", "commit"])
+
+
+@on(DRIVERS)
+def test_handler_that_catches_its_own_statement_timeout_is_told_so(shop):
+    @shop.trigger()
+    async def book(order: str, transaction: HistoryTransaction):
+        await shop.book(transaction.connection, order)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(shop.sleep(transaction.connection, 5), 0.2)
+
+    shop.process("a")
+    assert (shop.calls, shop.booked) == (["a"], [])
+    assert "timeout" in shop.dead_letter_properties()
+    assert "committed" not in shop.dead_letter_properties()
+
+
+@on(ENGINES)
+def test_session_does_not_reconnect_after_a_cancelled_statement(shop):
+    @shop.trigger()
+    async def book(order: str, session: AsyncSession):
+        connection = await session.connection()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(shop.sleep(session, 5), 0.2)
+        await connection.rollback()
+        await shop.book(connection, order)
+        await connection.commit()
+
+    shop.process("a")
+    assert (shop.calls, shop.booked) == (["a"], [])
+    assert "cancelled a statement" in shop.dead_letter_properties()
+
+
+@on(ENGINES)
+def test_session_events_surround_the_real_commit(shop):
+    order_type, seen = order_class(shop), []
+
+    @shop.trigger()
+    async def book(order: str, session: AsyncSession, delivery: Delivery):
+        def after_commit(_):
+            seen.append(shop.booked)
+            delivery.send(INVOICES, order)
+
+        await shop.book(session, order)
+        sqlalchemy.event.listen(session.sync_session, "before_commit", lambda _: session.add(order_type("audit")))
+        sqlalchemy.event.listen(session.sync_session, "after_commit", after_commit)
+
+    shop.process("a")
+    assert (seen, shop.sent(INVOICES)) == ([["a", "audit"]], ["a"])
+
+
+@on(ENGINES)
+def test_transaction_stays_on_the_handlers_loop_and_its_commit_outlasts_a_cancellation_of_all_tasks(shop):
+    threads = set()
+
+    def cancel_all_tasks(connection):
+        if connection.info.pop("is_handlers", False):
+            threads.add(threading.current_thread())
+            for task in asyncio.all_tasks():
+                task.cancel()
+
+    sqlalchemy.event.listen(shop.engine.sync_engine, "commit", cancel_all_tasks)
+
+    @shop.trigger()
+    async def book(order: str, transaction: HistoryTransaction):
+        threads.add(threading.current_thread())
+        transaction.connection.info["is_handlers"] = True
+        await shop.book(transaction.connection, order)
+
+    shop.process("a")
+    assert (shop.calls, shop.booked, verbs(shop.backend), len(threads)) == (["a"], ["a"], [Verb.ACCEPT], 1)
 
 
 @on(DRIVERS)
@@ -545,9 +627,7 @@ def test_silent_connection_is_given_up(shop, moment):
 @pytest.mark.rule("TR-49")
 @on(DRIVERS, operation_timeout=SHORT)
 def test_slow_handlers_are_not_interrupted(shop):
-    lease = TIMEOUT if shop.driver == "aiomysql" else 2 * SHORT  # only PostgreSQL ends a transaction that is idle for a lease
-
-    @shop.trigger(concurrency=3, lease=lease)
+    @shop.trigger(concurrency=3, lease=TIMEOUT)
     async def book(order: str, transaction: HistoryTransaction):
         connection, rows = transaction.connection, "SELECT 1 UNION SELECT 2 UNION SELECT 3"
         await shop.book(connection, order)
@@ -564,7 +644,7 @@ def test_slow_handlers_are_not_interrupted(shop):
 
 @pytest.mark.rule("TR-49")
 @on(("url", "psycopg", "asyncpg"), operation_timeout=SHORT)
-def test_postgresql_frees_the_locks_of_a_worker_that_is_cut_off(shop):
+def test_another_worker_frees_the_locks_of_a_worker_that_is_cut_off(shop):
     @shop.trigger(lease=2 * SHORT)
     async def book(order: str, transaction: HistoryTransaction):
         await shop.book(transaction.connection, order)
@@ -577,7 +657,9 @@ def test_postgresql_frees_the_locks_of_a_worker_that_is_cut_off(shop):
     shop.deliver("a")
     with shop.worker:
         assert cut_off.wait(TIMEOUT)
-        shop.execute(f"TRUNCATE {shop.table}")
+        with ThreadPoolExecutor(1) as pool, open_history(shop.direct_url, operation_timeout=TIMEOUT) as other_worker:
+            truncation = pool.submit(shop.execute, f"TRUNCATE {shop.table}")
+            wait_until(lambda: other_worker.decided(QUEUE) == [] and truncation.done())
         shop.firewall.blocking = False
         unlocked.set()
         shop.worker.stop(0.0)

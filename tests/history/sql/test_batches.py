@@ -15,8 +15,9 @@ from jmsclient.history import Claim, Complete, SqlHistory
 from jmsclient.history.commands import Outgoing, Park, Release, Renew
 from jmsclient.history.entries import apply
 from jmsclient.history.outbox import OutboxQueue
-from jmsclient.history.sql import failover, psycopg_scripts, statements, tables
+from jmsclient.history.sql import failover, statements, tables
 from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.postgresql import psycopg as psycopg_driver
 from jmsclient.history.sql.rows import from_row, to_row
 
 SPECIAL_TEXT = 'it\'s "100%s" ? \\ {é,$$};'
@@ -82,8 +83,8 @@ def test_round_trips_do_not_depend_on_the_group_size(history, monkeypatch, size)
     monkeypatch.setattr(failover.FailoverDetector, "watch", lambda _: None)  # its timer would add unrelated queries
     calls, execute = [], psycopg.Cursor.execute
     monkeypatch.setattr(psycopg.Cursor, "execute", lambda *args: calls.append(args) or execute(*args))
-    send_script = psycopg_scripts._send
-    monkeypatch.setattr(psycopg_scripts, "_send", lambda *args: calls.append(args) or send_script(*args))
+    send_script = psycopg_driver._query
+    monkeypatch.setattr(psycopg_driver, "_query", lambda *args: calls.append(args) or send_script(*args))
     for kind, expected in [(Claim, 1), (Renew, 4), (Release, 4), (Claim, 1), (Complete, 1), (Claim, 3), (Park, 3)]:
         calls.clear()
         history.exchange(group(kind, size))

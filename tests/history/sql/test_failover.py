@@ -15,7 +15,8 @@ from psycopg.rows import dict_row
 import jmsclient
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql import failover, marks
+from jmsclient.history.sql import failover
+from jmsclient.history.sql.postgresql import marks
 from jmsclient.history.sql_tables import schema
 from tests.support.environment import unavailable
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs

@@ -12,7 +12,7 @@ import pytest
 from jmsclient.errors import IllegalStateError, LeaseLostError
 from jmsclient.history import Claim, Complete, SqlHistory, State
 from jmsclient.history.sql.drivers import run
-from jmsclient.history.sql.postgresql_commits import PREPARE_AFTER
+from jmsclient.history.sql.postgresql.psycopg import PREPARE_AFTER
 from tests.support.environment import unavailable
 from tests.support.servers import mariadb
 from tests.support.waiting import TIMEOUT
@@ -80,7 +80,7 @@ def prepared_names(connection):
     return {name for (name,) in run(connection, "SELECT name FROM pg_prepared_statements").rows if name.startswith("jmsclient")}
 
 
-@pytest.mark.parametrize(("ledger", "count"), [("PostgreSQL", 3), ("PgBouncer", 0)], indirect=["ledger"])
+@pytest.mark.parametrize(("ledger", "count"), [("PostgreSQL", 2), ("PgBouncer", 0)], indirect=["ledger"])
 def test_statements_are_prepared_only_without_a_pooler(ledger, count):
     assert len(ledger.process(then=prepared_names)) == count
 

@@ -13,12 +13,13 @@ from uuid import uuid4
 import psycopg
 import pytest
 import sqlalchemy
+from sqlalchemy.orm import Session
 
 from jmsclient import Delivery, Retry, TransientError, Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import errors_of, raw_connection, run
+from jmsclient.history.sql.drivers import database_of, errors_of, raw_connection, run
 from jmsclient.history.sql.sources import connect_error
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
@@ -29,6 +30,11 @@ from tests.support.servers.postgresql import PostgresqlServer
 from tests.support.waiting import wait_until
 
 QUEUE = "queue:///orders"
+READ_ONLY = {
+    "sqlite": ["PRAGMA query_only = ON"],
+    "postgresql": ["DO 'BEGIN RAISE read_only_sql_transaction; END'"],
+    "mysql": ["SIGNAL SQLSTATE '25006' SET MYSQL_ERRNO = 1792, MESSAGE_TEXT = 'read-only'"],
+}
 SOURCE_KINDS = [
     "sqlite3",
     "sqlite3-autocommit",
@@ -379,6 +385,84 @@ def test_handler_that_commits_or_rolls_back_is_dead_lettered(
     assert entry is not None
     assert (entry.state, entry.outcome) == (State.COMPLETED, "dead_lettered")
     assert count_effects(source, name) == (how == "commit")
+
+
+@pytest.mark.rule("TR-36")
+@pytest.mark.parametrize(("how", "runs"), [("commit", 1), ("COMMIT", 1), ("rollback", 2), ("SAVEPOINT mine", 2)])
+def test_failed_handler_is_retried_unless_it_has_committed(backend, source, history, how, runs) -> None:
+    name, attempts = uuid4().hex, []
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(QUEUE, retry=Retry(1, first=0), error_destination="queue:///errors")
+    def book(body: str, transaction: HistoryTransaction) -> None:
+        attempts.append(body)
+        add_effect(transaction.connection, name)
+        getattr(transaction.connection, how)() if how.islower() else run(transaction.connection, how)
+        raise TransientError("the mail server is down")
+
+    with worker:
+        backend.deliver(QUEUE, "one")
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
+    assert (len(attempts), count_effects(source, name)) == (runs, 2 - runs)
+
+
+@pytest.mark.rule("TR-36")
+def test_only_the_transactions_own_connection_can_have_an_outage(source, history) -> None:
+    def write_read_only(connection):
+        for statement in READ_ONLY[database_of(connection)]:
+            run(connection, statement)
+        add_effect(connection, "refused")
+
+    with closing(connection(source)) as other:
+        with pytest.raises(errors_of(other), match=r"(?i)read.?only"), history.transaction(None):
+            write_read_only(other)
+        if hasattr(other, "invalidate"):
+            other.invalidate()  # keeps the read-only connection out of the pool
+    with pytest.raises(HistoryUnavailableError, match=r"(?i)read.?only"), history.transaction(None) as transaction:
+        write_read_only(transaction.connection)
+
+
+@pytest.mark.rule("TR-36")
+def test_after_commit_fires_only_for_committed_work(backend, tmp_path) -> None:
+    engine, announced = sqlalchemy.create_engine(f"sqlite:///{tmp_path / 'shop.db'}"), []
+    sqlalchemy.event.listen(engine, "connect", lambda raw, _: raw.execute("PRAGMA foreign_keys = ON"))
+    with engine.begin() as setup:
+        run(setup, "CREATE TABLE effects (name TEXT PRIMARY KEY, cause REFERENCES effects DEFERRABLE INITIALLY DEFERRED)")
+
+    def announce(name):
+        announced.append((name, count_effects(engine, name)))
+        raise ConnectionError("the mail server is down")
+
+    with SqlHistory(engine) as history:
+        worker = Worker(backend.url, history=history)
+
+        @worker.trigger(QUEUE, error_destination="queue:///errors")
+        def book(name: str, session: Session) -> None:
+            session.execute(sqlalchemy.text("INSERT INTO effects VALUES (:name, 'valid')"), {"name": name})
+            sqlalchemy.event.listen(session, "after_commit", lambda _: announce(name))
+
+        with worker:
+            for count, name in enumerate(["invalid", "valid"], 1):
+                backend.deliver(QUEUE, name)
+                wait_until(lambda count=count: len(backend.settlements) == count)
+    engine.dispose()
+    assert announced == [("valid", 1)]
+    assert [content.body() for content in backend.waiting("queue:///errors")] == ["invalid"]
+
+
+def test_engine_on_an_unsupported_driver_is_refused_by_name(monkeypatch, tmp_path) -> None:
+    engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path / 'shop.db'}")
+    monkeypatch.setattr("jmsclient.history.sql.drivers.driver_class", lambda _: None)
+    with SqlHistory(engine) as history, pytest.raises(ConfigurationError, match=r"must use one of psycopg, .*, not pysqlite"):
+        history.claim(QUEUE, "1")
+    assert engine.pool.checkedout() == 0
+    engine.dispose()
+
+
+def test_driver_without_a_private_name_is_refused_when_connecting() -> None:
+    future_connection = type("Connection", (), {"__module__": "pymysql.connections", "query": None, "close": lambda _: None})
+    with SqlHistory(future_connection) as history, pytest.raises(ConfigurationError, match=r"version of pymysql .* no '_sock'"):
+        history.claim(QUEUE, "1")
 
 
 @pytest.mark.rule("TR-36")

@@ -15,7 +15,7 @@ import pytest
 from jmsclient.errors import HistoryUnavailableError, StoreError, StoreFormatError
 from jmsclient.history import Claim, State, open_history
 from jmsclient.history.sql.sqlite import SqliteHistory
-from jmsclient.history.sql.sqlite_file import KIND
+from jmsclient.history.sql.sqlite.file import KIND
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.system.boot_clock import BootClock
 from tests.support.fork_server import run_python

@@ -216,18 +216,35 @@ def test_unanswered_handler_statement_times_out_and_takeover_releases_locks(rout
 
 
 @on_every_route
-def test_dead_workers_locks_are_freed_without_another_worker(route):
+def test_dead_workers_locks_are_freed_by_an_idle_worker_once_they_block_anyone(route):
+    def wait_for_the_lock():
+        with psycopg.connect(route.direct) as connection:
+            connection.execute(route.lock.replace("_try", ""))
+
     def handle():
-        with route.handling() as connection:
-            list(connection.cursor().stream("SELECT 1"))
-            # The stream disabled the idle timeout. Wait until the history's next ping restores it.
-            wait_until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
+        with route.handling(), ThreadPoolExecutor(1) as pool, open_history(route.direct, namespace="another service") as idle:
             route.firewall.blocking = True
             route.firewall.drop_connections()
-            wait_until(route.is_unlocked)
+            waiter = pool.submit(wait_for_the_lock)
+            wait_until(lambda: succeeds(lambda: idle.decided("invoices")) and waiter.done())
 
     with pytest.raises(HistoryUnavailableError):
         handle()
+
+
+def test_locks_of_a_lost_rollback_are_freed_after_the_message_is_given_up(postgresql):
+    def handle():
+        with route.handling(lease=600):
+            route.firewall.drop_connections()
+            raise KeyError
+
+    with ExitStack() as stack:
+        route = Route("url", postgresql.url, stack)
+        with pytest.raises(KeyError):
+            handle()
+        assert not route.is_unlocked()
+        wait_until(lambda: succeeds(lambda: route.history.complete("orders", "1", token=route.token, outcome="dead_lettered")))
+        wait_until(lambda: succeeds(lambda: route.history.decided("orders")) and route.is_unlocked())
 
 
 @on_every_route

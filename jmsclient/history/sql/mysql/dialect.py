@@ -14,23 +14,29 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from jmsclient.errors import HistorySetupError
 from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.failures import mysql_error_number
-from jmsclient.history.sql import marks, mysql_monitor, statements
-from jmsclient.history.sql.dialects.base import Dialect, Write
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result, errors_of, raw_connection, run
+from jmsclient.history.sql import marks, statements
+from jmsclient.history.sql.dialect import Clock, Dialect, Write
+from jmsclient.history.sql.drivers import (
+    RELEASE_SAVEPOINT,
+    SET_SAVEPOINT,
+    TIMEOUT_MARGIN,
+    Result,
+    driver_of,
+    errors_of,
+    raw_connection,
+    run,
+)
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
-from jmsclient.history.sql.mysql import tables
-from jmsclient.history.sql.mysql_monitor import LOCK_NAME, MysqlMonitor
+from jmsclient.history.sql.mysql import driver, tables
+from jmsclient.history.sql.mysql.monitor import LOCK_NAME, MysqlMonitor, holders, terminate
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORDER_INDEX
-
-if TYPE_CHECKING:
-    from jmsclient.history.sql.tables import StoreClock
 
 C = TypeVar("C", bound=Command)
 
@@ -85,7 +91,6 @@ class MysqlDialect(Dialect):
 
     name = "mysql"
     has_transactional_ddl = False
-    ends_dead_transactions = False
     writer = replace(
         statements.WRITER,
         write=_upsert(statements.WRITE),
@@ -143,7 +148,7 @@ class MysqlDialect(Dialect):
         limits = {"innodb_lock_wait_timeout": limit, "lock_wait_timeout": limit, "wait_timeout": idle_limit}
         return [_set_until_reset(connection, **limits, **_PLAIN_SESSION)]
 
-    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+    def begin_handler(self, connection: Any, label: str) -> bool:
         _undo_of(connection)["label"] = _RELEASE_LABEL
         # The connection of an earlier run holds the lock for a moment after it was terminated.
         take_label = f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)"
@@ -157,28 +162,28 @@ class MysqlDialect(Dialect):
     def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, *([_set_until_reset(connection, wait_timeout=math.ceil(commit_within))] if resets else [])]
 
-    def needs_reset(self, raw: Any) -> bool:
-        return _UNDO in vars(raw)
+    def needs_reset(self, connection: Any) -> bool:
+        return _UNDO in vars(raw_connection(connection))
 
-    def reset(self, raw: Any) -> None:
-        run(raw, f"SET {', '.join(vars(raw).pop(_UNDO).values())}")
+    def reset(self, connection: Any) -> None:
+        run(connection, f"SET {', '.join(vars(raw_connection(connection)).pop(_UNDO).values())}")
 
-    def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return MysqlMonitor(raw, label, context)
+    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        return MysqlMonitor(connection, label, context)
 
     def terminate(self, connection: Any, labels: list[str]) -> None:
-        mysql_monitor.terminate(connection, labels)
+        terminate(connection, labels)
 
     def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
         keys = expired()  # an ordinary user cannot see which transactions block others
-        return [keys[label] for label in mysql_monitor.holders(connection, list(keys))]
+        return [keys[label] for label in holders(connection, list(keys))]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
         _run_after(connection, preamble, _CLAIM, _claim_values(key, claim, clock))
         fencing_token = raw_connection(connection).insert_id()
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
         # Without a preamble, the transaction is the application's and may stay open. If the entry were missing, the UPDATE would
         # keep its neighbours from being inserted for that long.
         if not preamble:
@@ -186,34 +191,34 @@ class MysqlDialect(Dialect):
         return _run_after(connection, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
 
     def claim_and_commit(
-        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
     ) -> list[Reply] | None:
-        if not _has_blocks(raw) or len(claims) > _ROWS_PER_STATEMENT:
+        if not _has_blocks(connection) or len(claims) > _ROWS_PER_STATEMENT:
             return None
         rows = [_claim_values(key, claim, clock) for key, claim in _in_lock_order(namespace, claims)]
         limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
         insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
         try:
-            [(fencing_token,)] = run(raw, _block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
-        except errors_of(raw) as error:
+            [(fencing_token,)] = run(connection, _block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
+        except errors_of(connection) as error:
             if mysql_error_number(error) != _DUPLICATE_KEY:
                 raise
-            raw.rollback()
+            raw_connection(connection).rollback()
             return None
         return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
 
-    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
-        if not _has_blocks(raw) or len(completions) > _ROWS_PER_STATEMENT:
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
+        if not _has_blocks(connection) or len(completions) > _ROWS_PER_STATEMENT:
             return False
         rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
         updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
         try:
-            run(raw, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
-        except errors_of(raw) as error:
+            run(connection, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
+        except errors_of(connection) as error:
             if mysql_error_number(error) != _SIGNALLED:
                 raise
             return False
-        del vars(raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
+        del vars(raw_connection(connection))[_UNDO]  # the block has released the label, and nothing else has changed the session
         return True
 
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
@@ -273,6 +278,12 @@ class MysqlDialect(Dialect):
 
     def lock_marks(self, connection: Any) -> None:
         run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, x'') ON DUPLICATE KEY UPDATE boot_id = x''")
+
+    def render(self, statement: str, values: Sequence[Any], query: Callable[[str], Sequence[Any]]) -> str | None:
+        driver.check_size(rendered := driver.render(statement, values), query)
+        return rendered
+
+    advice_for = staticmethod(driver.advice_for)
 
     def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
         run(connection, _LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
@@ -344,11 +355,7 @@ def _was_only_rebuilt(connection: Any, marked: marks.ServerState, server: marks.
 
 
 def _has_blocks(connection: Any) -> bool:
-    """Return whether a connection can run several statements in one round trip, as PyMySQL can on MariaDB.
-
-    The protocol's multi-statement mode is not used, because it would also apply to the handler's statements.
-    """
-    return "MariaDB" in getattr(raw_connection(connection), "server_version", "")
+    return cast("driver.MysqlDriver", driver_of(connection)).has_blocks
 
 
 def _block(*parts: str) -> str:
@@ -360,13 +367,13 @@ def _in_lock_order(namespace: str, commands: Sequence[C]) -> list[tuple[Key, C]]
     return sorted((((namespace, c.trigger, c.source, c.id), c) for c in commands), key=lambda pair: pair[0])
 
 
-def _claim_values(key: Key, claim: Claim, clock: StoreClock) -> tuple[Any, ...]:
+def _claim_values(key: Key, claim: Claim, clock: Clock) -> tuple[Any, ...]:
     offset = clock.server_time_offset()
     times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
     return (*key, claim.token, claim.owner, claim.body_hash, *times)
 
 
-def _completion_values(key: Key, completion: Complete, clock: StoreClock) -> tuple[Any, ...]:
+def _completion_values(key: Key, completion: Complete, clock: Clock) -> tuple[Any, ...]:
     offset = clock.server_time_offset()
     return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jmsclient.history.sql.mysql_driver import NAME_BYTES
+from jmsclient.history.sql.mysql.driver import NAME_BYTES
 from jmsclient.history.sql.statements import KEY_INDEX, ORDER_COLUMNS, ORDER_INDEX
 
 TABLE_OF_INDEX = {"jmsclient_entries_expire": "jmsclient_entries", KEY_INDEX: "jmsclient_outbox"}

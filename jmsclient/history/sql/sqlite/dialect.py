@@ -5,17 +5,14 @@ from __future__ import annotations
 import math
 import sqlite3
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsclient.history.entries import Claim, Command, Complete, Reply
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialects.base import Dialect
+from jmsclient.history.sql.dialect import Clock, Dialect
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Result, run
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS, ORDER_INDEX
-
-if TYPE_CHECKING:
-    from jmsclient.history.sql.tables import StoreClock
 
 _CLAIM = f"{statements.INSERT_CLAIM} VALUES ({statements.NEW_CLAIM_VALUES}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
 _COMPLETE = statements.COMPLETE_OWN.format(time="?")
@@ -51,20 +48,23 @@ class SqliteDialect(Dialect):
     def missing(self, connection: Any, names: Sequence[str]) -> bool:
         return not {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}.issuperset(names)
 
-    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+    def is_in_memory(self, connection: Any) -> bool:
+        return not run(connection, "PRAGMA database_list").rows[0][2]
+
+    def begin_handler(self, connection: Any, label: str) -> bool:
         run(connection, SET_SAVEPOINT)
         return False
 
     def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
         now = clock.now(connection)
         fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if run(connection, _CLAIM, values).count else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
         for statement in preamble:
             run(connection, statement)
         now = clock.now(connection)

@@ -5,17 +5,17 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from functools import cache
+from typing import Any, Protocol
 
+from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
-from jmsclient.history.sql.drivers import Result, run, run_script
+from jmsclient.history.sql.databases import DIALECTS, load
+from jmsclient.history.sql.drivers import Result, driver_of, run
+from jmsclient.history.sql.marks import ServerMark, ServerState
+from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
 from jmsclient.history.sql.rows import Key, RowWriter
 from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
-
-if TYPE_CHECKING:
-    from jmsclient.history.sql.marks import ServerMark, ServerState
-    from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
-    from jmsclient.history.sql.tables import StoreClock
 
 Write = tuple[str, Sequence[Any]]
 """A statement and its values."""
@@ -29,6 +29,14 @@ _SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)
     SELECT name FROM found WHERE name IS NOT NULL"""
 _TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
+
+
+class Clock(Protocol):
+    """The store's time, as `tables.StoreClock` provides it."""
+
+    def now(self, connection: Any) -> float: ...
+
+    def server_time_offset(self) -> float: ...
 
 
 class Dialect(ABC):
@@ -45,8 +53,6 @@ class Dialect(ABC):
     """Whether tables can be created in the middle of a transaction without committing it."""
     has_predicate_locks = False
     """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
-    ends_dead_transactions = True
-    """Whether the database ends a dead worker's transaction by itself. Otherwise, the other workers look for such transactions."""
     writer: RowWriter = WRITER
     post_notice: str = POST_NOTICE
 
@@ -74,6 +80,14 @@ class Dialect(ABC):
     def check(self, connection: Any) -> None:
         """Raise HistorySetupError if the history cannot keep its guarantees on this connection."""
 
+    def is_in_memory(self, connection: Any) -> bool:
+        """Return whether the database is in memory, where other connections may not share it."""
+        return False
+
+    def uses_snapshot(self, connection: Any) -> bool:
+        """Return whether the open transaction is known to fail if it writes a row that changed after its first query."""
+        return False
+
     def encode_key(self, key: Sequence[str]) -> Sequence[str]:
         """Return the parts of a key in the form that the database stores."""
         return key
@@ -94,10 +108,8 @@ class Dialect(ABC):
         return []
 
     @abstractmethod
-    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+    def begin_handler(self, connection: Any, label: str) -> bool:
         """Label a handler's transaction for `terminate`, and set the savepoint that shows whether the handler has ended it.
-
-        `idle_limit` is the seconds after which the server may end the transaction without a ping, or None without a monitor.
 
         Returns:
             Whether the transaction may be unable to write a row that another transaction has changed since its first query.
@@ -110,15 +122,15 @@ class Dialect(ABC):
         `resets` is false if `reset` will not be called, because the application ends the transaction.
         """
 
-    def needs_reset(self, raw: Any) -> bool:
-        """Return whether the last transaction has changed the session of the driver connection `raw`."""
+    def needs_reset(self, connection: Any) -> bool:
+        """Return whether the last transaction has changed the connection's session."""
         return False
 
-    def reset(self, raw: Any) -> None:
+    def reset(self, connection: Any) -> None:
         """Undo the changes to the session. Call this after the commit or rollback."""
 
-    def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        """Return a monitor for a handler's transaction on the driver connection `raw`, or None if it cannot be watched."""
+    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        """Return a monitor for a handler's transaction, or None if there is no server to wait for."""
         return None
 
     def terminate(self, connection: Any, labels: list[str]) -> None:
@@ -134,15 +146,15 @@ class Dialect(ABC):
     # -- entries ------------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
         """Insert the row that `entries.apply` gives for a first claim. If the key has a row, lock it and return None."""
 
     @abstractmethod
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
         """Complete a claim that has the completion's token and no parked copy. Return False to leave it to `entries.apply`."""
 
     def claim_and_commit(
-        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
     ) -> list[Reply] | None:
         """Claim new ids and commit in one round trip, which need not wait for the disk. `seconds` limits the waits for locks.
 
@@ -151,7 +163,7 @@ class Dialect(ABC):
         """
         return None
 
-    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
         """Check the handler's savepoint, complete claims that have the completions' tokens, and commit, in one round trip.
 
         Returns:
@@ -163,7 +175,7 @@ class Dialect(ABC):
         """Lock the commands' entries against other writers, including entries that do not exist yet."""
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreClock, preamble: Sequence[str]
+        self, connection: Any, namespace: str, commands: Sequence[Command], clock: Clock, preamble: Sequence[str]
     ) -> list[Reply | None]:
         """Lock the entries, and apply the commands that have a fast path. Return their replies, and None for the others."""
         self.lock(connection, namespace, commands, preamble)
@@ -171,7 +183,8 @@ class Dialect(ABC):
 
     def write(self, connection: Any, writes: Sequence[Write]) -> None:
         """Run the statements of `writer` in order."""
-        run_script(connection, [statement for statement, _ in writes], [value for _, values in writes for value in values])
+        for statement, values in writes:
+            run(connection, statement, values)
 
     def purge(self, connection: Any, now: float, limit: int) -> int:
         """Delete at most `limit` expired entries, and return their number."""
@@ -200,6 +213,15 @@ class Dialect(ABC):
         return None
 
     # -- the outbox ---------------------------------------------------------------------------------------------------
+
+    def render(self, statement: str, values: Sequence[Any], query: Callable[[str], Sequence[Any]]) -> str | None:
+        """Return a statement with its values written into it, or None if any driver can bind them. `query` asks the server."""
+        return None
+
+    @staticmethod
+    def advice_for(error: BaseException) -> str:
+        """Return the text to append to a driver's error."""
+        return ""
 
     def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
         """Lock a queue, or with a key of two parts a trigger's delayed messages, until the transaction ends."""
@@ -238,3 +260,17 @@ class Dialect(ABC):
         """Return the statement that adds the key index to the tables of an older release."""
         expression = self.indexed_form(KEY_EXPRESSION)
         return f"CREATE INDEX IF NOT EXISTS {KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"
+
+
+def dialect_of(connection: Any) -> Dialect:
+    """Return the dialect of a DB-API or SQLAlchemy connection. Raises ConfigurationError for an unsupported driver."""
+    return dialect_named(driver_of(connection).database)
+
+
+@cache
+def dialect_named(name: str) -> Dialect:
+    """Return the dialect that SQLAlchemy or Django calls `name`. Raises ConfigurationError for an unsupported database."""
+    if name not in DIALECTS:
+        raise ConfigurationError(f"dialect={name!r}: expected one of {', '.join(map(repr, DIALECTS))}")
+    dialect: Dialect = load(DIALECTS[name])()
+    return dialect

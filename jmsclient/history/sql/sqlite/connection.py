@@ -20,7 +20,7 @@ from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
-from jmsclient.history.sql.sqlite_file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
+from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
 from jmsclient.history.suggestions import trust_command
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import create_privately, warn_if_world_accessible

@@ -1,7 +1,7 @@
 # ruff: noqa: S608  statements are built from constants
 """PostgreSQL. Writers take an advisory lock per entry, because a row that does not exist yet cannot be locked.
 
-The statements for many entries are in `sql/postgresql.py`. PostgreSQL plans the ones here, for one entry, in half the time.
+The statements for many entries are in `upserts.py`. PostgreSQL plans the ones here, for one entry, in half the time.
 """
 
 from __future__ import annotations
@@ -9,26 +9,29 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from jmsclient.errors import HistorySetupError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
-from jmsclient.history.sql import marks, postgresql, postgresql_commits, statements
-from jmsclient.history.sql.dialects.base import Dialect
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, driver_of, raw_connection, run, run_script
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, TransactionMonitor, blockers, check_standby, terminate
-from jmsclient.history.sql.postgresql import NO_FLUSH, escape, idle_timeout, timeout_statements
+from jmsclient.history.sql import statements
+from jmsclient.history.sql.dialect import Clock, Dialect, Write
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, run
+from jmsclient.history.sql.marks import ServerMark, ServerState
+from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
+from jmsclient.history.sql.postgresql import marks, upserts
+from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, postgresql_driver, run_script
+from jmsclient.history.sql.postgresql.monitor import PostgresqlMonitor, blockers, check_standby, terminate
+from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
 
-if TYPE_CHECKING:
-    from jmsclient.history.sql.tables import StoreClock
-
+_OLDEST_VERSION = 11  # has `hashtextextended`
+_SNAPSHOT_LEVELS = ("repeatable read", "serializable")
 _LOCK = "SELECT pg_advisory_xact_lock(hashtextextended(?, 5064))"
 _NOW = "date_part('epoch', clock_timestamp())"
 _CLAIM = f"""{INSERT_CLAIM} SELECT {NEW_CLAIM_VALUES}, trunc(now * 1000000), now + ?, now, now, now + ?
     FROM CAST({_NOW} + ? AS float8) AS now ON CONFLICT DO NOTHING RETURNING fencing_token"""
-_COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?") + " RETURNING 1"
+_COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?")
 # PostgreSQL's statistics for the outbox are always out of date, and any plan other than an index scan reads the whole backlog.
 _FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
 
@@ -64,11 +67,15 @@ class PostgresqlDialect(Dialect):
         run(connection, "SELECT pg_advisory_xact_lock(5064)")
 
     def check(self, connection: Any) -> None:
-        if driver_of(connection) == "psycopg" and raw_connection(connection).info.encoding == "ascii":
+        driver = postgresql_driver(connection)
+        driver.check_encoding()
+        if (version := int(driver.execute("SHOW server_version_num").rows[0][0]) // 10000) < _OLDEST_VERSION:
             raise HistorySetupError(
-                "the history's database: the connection's encoding is SQL_ASCII, in which psycopg cannot read text; "
-                "add client_encoding='UTF8' to the connection's settings"
+                f"the history's database: PostgreSQL {version} is too old; upgrade to {_OLDEST_VERSION} or later"
             )
+
+    def uses_snapshot(self, connection: Any) -> bool:
+        return run(connection, SHOW_ISOLATION).rows[0][0] in _SNAPSHOT_LEVELS
 
     def encode_key(self, key: Sequence[str]) -> Sequence[str]:
         return tuple(map(escape, key))
@@ -79,19 +86,17 @@ class PostgresqlDialect(Dialect):
     def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
         return [timeout_statements(seconds)] if flush else [timeout_statements(seconds), NO_FLUSH]
 
-    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
-        name = (raw_connection(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
-        preamble = [] if idle_limit is None else [idle_timeout(idle_limit)]
-        script = [*preamble, "SET LOCAL application_name = ?", SET_SAVEPOINT, "SHOW transaction_isolation"]
-        # `application_name` has at most 63 bytes.
-        [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))
-        return level in ("repeatable read", "serializable")
+    def begin_handler(self, connection: Any, label: str) -> bool:
+        driver = postgresql_driver(connection)
+        name = driver.application_name.encode("ascii", "replace").decode()[: 62 - len(label)]  # the setting has at most 63 bytes
+        level = driver.begin_handler(["SET LOCAL application_name = ?", SET_SAVEPOINT], (f"{name} {label}".lstrip(),))
+        return level in _SNAPSHOT_LEVELS
 
     def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
-    def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return TransactionMonitor(raw, label, **context._asdict()) if driver_of(raw) != "psycopg2" else None
+    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        return PostgresqlMonitor(connection, label, context)
 
     def terminate(self, connection: Any, labels: list[str]) -> None:
         terminate(connection, labels)
@@ -104,47 +109,47 @@ class PostgresqlDialect(Dialect):
         run(connection, timeout_statements(timeout))
         check_standby(connection, age)
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
         parts = list(map(escape, key))
         times = _as_text(claim.lease, claim.history_ttl, clock.server_time_offset())
         values = ("\x1f".join(parts), *parts, claim.token, claim.owner, claim.body_hash, *times)
         rows = run_script(connection, [*preamble, _LOCK, _CLAIM], values)
         return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
         parts = list(map(escape, key))
         offset, expiry = _as_text(clock.server_time_offset(), clock.server_time_offset() + completion.history_ttl)
         values = ("\x1f".join(parts), completion.outcome, offset, offset, expiry, *parts, completion.token, offset, "Infinity")
-        return bool(run_script(connection, [*preamble, _LOCK, _COMPLETE], values))
+        return postgresql_driver(connection).script([*preamble, _LOCK, _COMPLETE], values).count == 1
 
     def claim_and_commit(
-        self, raw: Any, namespace: str, claims: Sequence[Claim], clock: StoreClock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
     ) -> list[Reply] | None:
-        if driver_of(raw) != "psycopg":
-            return None
-        preamble = self.limit_transaction(raw, seconds, flush=False)
-        replies = postgresql_commits.claim(raw, namespace, claims, preamble, clock.server_time_offset())
+        replies = upserts.claim_and_commit(connection, namespace, claims, clock.server_time_offset(), seconds)
         return cast("list[Reply]", replies) if all(replies) else None
 
-    def complete_and_commit(self, raw: Any, namespace: str, completions: Sequence[Complete], clock: StoreClock) -> bool:
-        return driver_of(raw) == "psycopg" and postgresql_commits.complete(raw, namespace, completions, clock.server_time_offset())
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
+        return upserts.complete_and_commit(connection, namespace, completions, clock.server_time_offset())
+
+    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+        run_script(connection, [statement for statement, _ in writes], [value for _, values in writes for value in values])
 
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-        postgresql.lock(connection, namespace, commands, preamble)
+        upserts.lock(connection, namespace, commands, preamble)
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreClock, preamble: Sequence[str]
+        self, connection: Any, namespace: str, commands: Sequence[Command], clock: Clock, preamble: Sequence[str]
     ) -> list[Reply | None]:
         offset = clock.server_time_offset()
-        return postgresql.lock_and_upsert(connection, namespace, commands, preamble=preamble, clock_offset=offset)
+        return upserts.lock_and_upsert(connection, namespace, commands, preamble=preamble, clock_offset=offset)
 
     def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
-        return postgresql.read(connection, keys)
+        return upserts.read(connection, keys)
 
     def server_time(self, connection: Any) -> float:
         return float(run(connection, "SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
 
-    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
+    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
         return marks.read_mark(connection, preamble)
 
     def lock_marks(self, connection: Any) -> None:

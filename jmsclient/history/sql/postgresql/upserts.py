@@ -14,19 +14,21 @@ from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
-from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, run_script
+from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
+from jmsclient.history.sql.postgresql.driver import postgresql_driver, run_script
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
 _SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
 # All releases take these locks in the same order, so that workers of different versions do not deadlock.
-LOCK = """SELECT count(pg_advisory_xact_lock(name))
-    FROM (SELECT hashtextextended(json_array_elements_text(?), 5064) AS name ORDER BY 1) AS names"""
-UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
+_NAMES = "SELECT hashtextextended(json_array_elements_text(?), 5064) AS name {} ORDER BY 1"
+_LOCK = f"SELECT count(pg_advisory_xact_lock(name)) FROM ({_NAMES}) AS names"
+LOCK = _LOCK.format("")
+_UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
         attempt, started_at, updated_at, expires_at, outcome, owner, body_hash, copies, version)
     SELECT namespace, trigger, source, unnest(ids), state, unnest(tokens), trunc(now * 1000000), now + lease,
         1, now, now, now + ttl, outcome, owner, decode(hash, 'hex'), 0, {VERSION}
-    FROM (SELECT date_part('epoch', clock_timestamp()) + ? AS now) AS clock, json_to_recordset(?) AS batch (namespace text,
+    FROM (SELECT date_part('epoch', clock_timestamp()) + {{}} AS now {{}}) AS clock, json_to_recordset(?) AS batch (namespace text,
         trigger text, source text, state text, lease float8, ttl float8, outcome text, owner text, hash text,
         ids text[], tokens text[])
     ON CONFLICT (namespace, trigger_id, source, id) DO UPDATE SET state = 'completed', outcome = excluded.outcome,
@@ -34,6 +36,16 @@ UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, 
     WHERE excluded.state = 'completed' AND e.state = 'processing' AND e.token = excluded.token AND e.version = {VERSION}
         AND e.expires_at > excluded.updated_at AND e.expires_at <> 'Infinity'
     RETURNING id, fencing_token, attempt"""
+UPSERT = _UPSERT.format("?", "")
+# These two take the locks in the same statement, which still sees the rows that a lock's previous holder has committed.
+_CLAIM_SETTINGS = "WHERE set_config('lock_timeout', ?, true) || set_config('synchronous_commit', 'off', true) <> ''"
+_LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
+# The server skips the COMMIT only after an error, and SQL has no statement that raises one. The cast fails with a text that
+# explains itself in the server's log.
+_LOCK_AND_COMPLETE = f"""WITH written AS ({_UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({LOCK}) AS locks")})
+    SELECT CASE WHEN count(*) = ? THEN 0 ELSE
+    CAST('jmsclient: harmless; ' || count(*) || ' entries were unchanged claims, and the others are checked next' AS int) END
+    FROM written"""
 # LIMIT keeps the planner from turning the lookups into a join that reads the whole table.
 _READ = f"""SELECT position, entry.* FROM json_array_elements(?) WITH ORDINALITY AS keys (key, position), LATERAL (
     SELECT {COLUMNS} FROM jmsclient_entries
@@ -54,6 +66,21 @@ def lock_and_upsert(
     """
     rows = run_script(connection, [*preamble, LOCK, UPSERT], upsert_values(namespace, commands, clock_offset))
     return upsert_replies(commands, rows)
+
+
+def claim_and_commit(
+    connection: Any, namespace: str, claims: Sequence[Claim], clock_offset: float, seconds: float
+) -> list[Reply | None]:
+    """Claim the ids that have no entry and commit, in one statement. Return None for each claim that was not applied."""
+    names, offset, records = upsert_values(namespace, claims, clock_offset)
+    rows = postgresql_driver(connection).commit_alone(_LOCK_AND_CLAIM, (offset, names, str(max(1, int(seconds * 1000))), records))
+    return upsert_replies(claims, rows or ())
+
+
+def complete_and_commit(connection: Any, namespace: str, completions: Sequence[Complete], clock_offset: float) -> bool:
+    """Implement `Dialect.complete_and_commit`."""
+    names, offset, records = upsert_values(namespace, completions, clock_offset)
+    return postgresql_driver(connection).commit_with(_LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
 
 
 def upsert_values(namespace: str, commands: Sequence[Command], clock_offset: float) -> tuple[Any, ...]:
@@ -93,7 +120,7 @@ def timeout_statements(seconds: float) -> str:
 
 
 def idle_timeout(seconds: float) -> str:
-    """Return the statement that makes PostgreSQL end this transaction after `seconds` of inactivity. 0 disables the timeout."""
+    """Return the statement that makes PostgreSQL end this transaction after `seconds` of inactivity."""
     return f"SET LOCAL idle_in_transaction_session_timeout = {int(min(seconds * 1000, 2**31 - 1))}"
 
 

@@ -18,7 +18,7 @@ from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces, parked_from_row
 from jmsclient.history.sql.size import measure_size
-from jmsclient.history.sql.sqlite_connection import SqliteConnection
+from jmsclient.history.sql.sqlite.connection import SqliteConnection
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 

@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 import threading
 import weakref
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
+from jmsclient.history.sql.databases import DRIVERS
 from jmsclient.history.sql.drivers import run
-from jmsclient.history.sql.sqlite_file import fork_locks
+from jmsclient.history.sql.sqlite.file import fork_locks
 from jmsclient.system.sqlite_files import ReplacementDetector, never_close
 
 _SYNCHRONOUS_NORMAL = 1
+
+
+def opens_sqlite(connect: Any) -> bool:
+    """Return whether a function evidently opens SQLite connections. Otherwise, its first connection determines the driver."""
+    function = getattr(connect, "func", connect)
+    if isinstance(function, type):
+        return issubclass(function, sqlite3.Connection)
+    return function is sqlite3.connect or not (DRIVERS.keys() - {"sqlite3"}) & sys.modules.keys()
 
 
 class _PooledConnection:

@@ -1,0 +1,115 @@
+"""The connections and transactions of `SqlHistory`, from a SQLAlchemy Engine."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from typing import Any
+
+from jmsclient.errors import ConfigurationError
+from jmsclient.history.failures import DatabaseDisconnectedError
+from jmsclient.history.sql.databases import DIALECTS, DRIVERS
+from jmsclient.history.sql.dialect import dialect_named
+from jmsclient.history.sql.drivers import Driver, driver_of
+from jmsclient.history.sql.sources import SqlSource, connect_error
+from jmsclient.history.sql.watchdog import TICK, Watchdog
+
+_WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
+
+
+class EngineSource(SqlSource):
+    """Takes connections from the pool of a SQLAlchemy Engine."""
+
+    styles = ("plain", "Session")
+
+    def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
+        if getattr(engine.dialect, "is_async", False):
+            raise ConfigurationError(f"SqlHistory: {engine.dialect.driver} is used asynchronously here; pass an AsyncEngine")
+        super().__init__(watchdog, limit)
+        self._engine = engine
+        self._has_server = engine.dialect.name not in DIALECTS or dialect_named(engine.dialect.name).has_server
+        self._recently_used_until = 0.0
+        """The time until which the pool counts as recently used. A commit extends it, and a failure resets it."""
+        self._attempts: set[object] = set()
+
+    def _take(self, *, keep_spare: bool) -> Driver | None:
+        """Take a connection on this thread if that needs no round trip to a server, which saves two thread switches.
+
+        No round trip is needed without a server, or for a recently used pool that has an idle connection and does not ping it.
+        """
+        pool = self._engine.pool
+        idle = time.monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
+        pings = getattr(pool, "_pre_ping", True)  # a private name; without it, every checkout gets a time limit
+        return self._open() if (idle and not pings) or not self._has_server else None
+
+    def _open_in_time(self, *, for_handler: bool) -> Driver | None:
+        """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
+
+        An attempt that times out although the pool had a free slot is stuck in `connect` or `pool_pre_ping`. It would occupy that
+        slot for minutes.
+        """
+        self._attempts.add(attempt := object())
+        pool = self._engine.pool
+        slots_needed = pool.checkedout() + len(self._attempts) if hasattr(pool, "checkedout") else None
+        try:
+            return super()._open_in_time(for_handler=for_handler)
+        except DatabaseDisconnectedError:
+            if slots_needed is not None and slots_needed <= max(pool.size(), pool.checkedout()) and self._engine.pool is pool:
+                self._engine.dispose()
+            raise
+        finally:
+            self._attempts.discard(attempt)
+
+    def _open(self) -> Driver:
+        try:
+            connection = self._engine.connect()
+        except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
+            raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
+        try:
+            return self._checked_driver(connection)
+        except ConfigurationError:
+            connection.close()
+            raise
+
+    def _checked_driver(self, connection: Any) -> Driver:
+        if not (hasattr(connection, "commit") and hasattr(connection.connection, "driver_connection")):
+            raise ConfigurationError(
+                f"SqlHistory: an Engine of SQLAlchemy {sys.modules['sqlalchemy'].__version__} needs version 2.0, "
+                "or 1.4.24 and create_engine(…, future=True)"
+            )
+        try:
+            driver = driver_of(connection)
+        except ConfigurationError:
+            names = ", ".join(DRIVERS)
+            raise ConfigurationError(f"SqlHistory: an Engine must use one of {names}, not {self._engine.dialect.driver}") from None
+        driver.check()
+        return driver
+
+    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None:
+        # With autocommit, SQLAlchemy would begin no transaction, and locks would be released at once.
+        if driver.autocommit:
+            driver.connection.info[_WAS_AUTOCOMMIT] = True
+            driver.set_autocommit(False)
+        driver.connection.begin()
+        driver.begin(writes=writes, wait=wait)
+
+    def _commit(self, driver: Driver) -> None:
+        driver.commit()
+        self._recently_used_until = time.monotonic() + TICK
+
+    def _roll_back(self, driver: Driver, error: BaseException) -> None:
+        if not driver.connection.closed:  # if the handler has returned the connection to the engine, another thread may be using it
+            super()._roll_back(driver, error)
+
+    def _release(self, driver: Driver) -> None:
+        with contextlib.suppress(*driver.errors), contextlib.closing(driver.connection) as connection:
+            if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
+                driver.set_autocommit(True)
+
+    def _discard(self, driver: Driver, *, reusable: bool) -> None:
+        """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
+        self._recently_used_until = 0.0
+        if driver.has_server and (driver.is_closed or not reusable):
+            driver.connection.invalidate()
+        self._release(driver)

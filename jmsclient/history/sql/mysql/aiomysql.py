@@ -1,0 +1,46 @@
+"""The driver aiomysql in an AsyncEngine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import aiomysql
+
+from jmsclient.history.sql.async_driver import AsyncDriver
+from jmsclient.history.sql.mysql.driver import MysqlDriver
+
+
+class AiomysqlDriver(AsyncDriver, MysqlDriver):
+    """An aiomysql connection."""
+
+    package = "aiomysql"
+    private_names = ()
+
+    @staticmethod
+    def abort(raw: Any) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            raw.close()
+
+    def leave_autocommit(self) -> None:
+        if self.autocommit:
+            self.wait(lambda: self.raw.autocommit(False))
+
+    def _query(self, statement: str) -> tuple[Sequence[Any] | None, Sequence[Any], int]:
+        async def query() -> tuple[Sequence[Any] | None, Sequence[Any], int]:
+            if not statement.startswith("SELECT"):  # a cursor would turn the server's notes into Python warnings
+                return None, (), await self.raw.query(statement)
+            async with aiomysql.Cursor(self.raw) as cursor:
+                await cursor.execute(statement)
+                return cursor.description, await cursor.fetchall(), cursor.rowcount
+
+        return self.wait(query)
+
+    @property
+    def in_transaction(self) -> bool:
+        return bool(self.raw.get_transaction_status())
+
+    @property
+    def is_closed(self) -> bool:
+        return bool(self.raw.closed)

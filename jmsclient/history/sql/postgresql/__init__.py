@@ -1,0 +1,1 @@
+"""PostgreSQL. Read `dialect.py` first."""

@@ -1,0 +1,32 @@
+"""The driver psycopg in an AsyncEngine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import psycopg
+
+from jmsclient.history.sql.async_driver import AsyncDriver
+from jmsclient.history.sql.drivers import Result, shut_down
+from jmsclient.history.sql.postgresql.psycopg import PsycopgDriver, Steps
+
+
+class AsyncPsycopgDriver(AsyncDriver, PsycopgDriver):
+    """A psycopg `AsyncConnection`."""
+
+    @staticmethod
+    def abort(raw: Any) -> None:
+        with suppress(OSError, psycopg.Error):
+            shut_down(raw.fileno())
+
+    def leave_autocommit(self) -> None:
+        if self.raw.autocommit:
+            self.wait(lambda: self.raw.set_autocommit(False))
+
+    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
+        return self.script([statement], values)
+
+    def _run_steps(self, steps: Steps) -> Any:
+        return self.wait(lambda: self.raw.wait(steps))

@@ -1,0 +1,80 @@
+"""What the dialect needs from a PostgreSQL driver, in addition to the `Driver` interface."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from abc import abstractmethod
+from collections.abc import Sequence
+from typing import Any, cast
+
+from jmsclient.history.sql.drivers import Driver, Result, driver_of
+
+IDLE, ACTIVE, IN_FAILED_TRANSACTION = 0, 1, 3
+"""libpq's transaction states."""
+NOT_PREPARED_SQLSTATE = "26000"
+SHOW_ISOLATION = "SHOW transaction_isolation"
+
+
+class PostgresqlDriver(Driver):
+    """A connection to PostgreSQL. The history prepares no statements behind a pooler, which may switch the server's process."""
+
+    database = "postgresql"
+    begin_statement = "BEGIN ISOLATION LEVEL READ COMMITTED"
+
+    @abstractmethod
+    def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+        """Run statements with `?` placeholders in as few round trips as possible, and return the last one's result.
+
+        The values are quoted into the text, because the server can bind values only to a single statement.
+        """
+
+    def check_encoding(self) -> None:
+        """Raise HistorySetupError if the driver cannot read text in the connection's encoding."""
+
+    def begin_handler(self, statements: Sequence[str], values: Sequence[Any]) -> str:
+        """Run the first statements of a handler's transaction, and return its isolation level."""
+        return str(self.script([*statements, SHOW_ISOLATION], values).rows[0][0])
+
+    def commit_alone(self, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+        """Run a frequent statement at READ COMMITTED and commit, in one round trip. Return its rows, or None if it has not run."""
+        return None
+
+    def commit_with(self, statement: str, values: Sequence[Any]) -> bool:
+        """Check the handler's savepoint, run a frequent statement and commit, in one round trip.
+
+        Returns:
+            False if the driver cannot do that, or the statement had an invalid cast. The transaction is then unchanged.
+        """
+        return False
+
+    @property
+    def application_name(self) -> str:
+        return str(self.raw.info.parameter_status("application_name") or "")
+
+    @property
+    def in_transaction(self) -> bool:
+        return bool(self.raw.info.transaction_status != IDLE)
+
+    @property
+    def is_closed(self) -> bool:
+        return bool(self.raw.closed)
+
+    @property
+    def is_streaming(self) -> bool:
+        return not self.is_closed and self.raw.info.transaction_status == ACTIVE
+
+
+def postgresql_driver(connection: Any) -> PostgresqlDriver:
+    return cast("PostgresqlDriver", driver_of(connection))
+
+
+def numbered(statement: str) -> str:
+    """Replace the `?` placeholders with the server's own."""
+    numbers = itertools.count(1)
+    return re.sub(r"\?", lambda _: f"${next(numbers)}", statement)
+
+
+def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any] = ()) -> Sequence[Any]:
+    """Return the rows of `PostgresqlDriver.script`."""
+    return postgresql_driver(connection).script(statements, values).rows

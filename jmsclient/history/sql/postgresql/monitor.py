@@ -1,0 +1,70 @@
+# ruff: noqa: S608  statements are built from constants
+"""Finds and ends PostgreSQL transactions whose worker or connection is dead (TR-49).
+
+A transaction has its label in `application_name`. Unlike a process id or TCP keepalives, a label works behind PgBouncer. Setting
+the label also does not start the handler's snapshot, as a query would.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.monitor import HandlerMonitor
+from jmsclient.history.sql.postgresql.driver import postgresql_driver
+
+_FROM_LABELLED_SESSIONS = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
+_SELECT_WAITS = f"""SELECT wait_event_type = 'Lock',
+    wait_event IS DISTINCT FROM 'ClientRead' OR state_change > clock_timestamp() - make_interval(secs => ?)
+    {_FROM_LABELLED_SESSIONS}"""
+_TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED_SESSIONS} AND usename = session_user"
+_SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
+    WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
+    AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"""
+_SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
+    WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
+
+
+def terminate(connection: Any, labels: list[str]) -> None:
+    """End the transactions that have these labels."""
+    run(connection, _TERMINATE, (labels,))
+
+
+def blockers(connection: Any) -> set[str]:
+    """Return the labels of the transactions that are waiting for their client and that block other transactions."""
+    return {label for (label,) in run(connection, _SELECT_BLOCKERS).rows}
+
+
+def check_standby(connection: Any, age: float) -> None:
+    """Raise HistoryUnavailableError if a commit has waited for a synchronous standby for `age` seconds.
+
+    Such a commit keeps its server process after the client has disconnected, so further writes would use up the server's
+    connections. Terminating the process is no remedy, because that makes the commit visible without replication.
+    """
+    if run(connection, _SELECT_WAITING_FOR_STANDBY, (age,)).rows:
+        raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
+
+
+class PostgresqlMonitor(HandlerMonitor):
+    """The monitor of a handler's transaction on PostgreSQL."""
+
+    def _is_running(self) -> bool:
+        if (sessions := self._sessions()) is None:
+            return True
+        if any(is_blocked for is_blocked, _ in sessions):
+            self._context.unblock()
+        return any(is_running for _, is_running in sessions)
+
+    def _has_ended(self) -> bool:
+        return self._sessions() == []
+
+    def _sessions(self) -> list[Any] | None:
+        """Return the rows of `_SELECT_WAITS`, or None if the connection is closed or the handler has removed the label."""
+        try:
+            if self._driver.is_closed or not postgresql_driver(self._driver).application_name.endswith(self._label):
+                return None
+        except self._driver.errors:  # another thread has closed the connection
+            return None
+        with self._context.reading() as connection:
+            return list(run(connection, _SELECT_WAITS, (self._context.limit / 2, [self._label])).rows)

@@ -1,0 +1,205 @@
+"""The driver psycopg. Scripts use its libpq layer, because a cursor takes longer than the server does for these statements."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager
+from selectors import EVENT_READ, EVENT_WRITE
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import psycopg
+from psycopg import pq
+
+from jmsclient.errors import ConfigurationError, HistorySetupError
+from jmsclient.history.failures import sqlstate
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, SET_SAVEPOINT, Result
+from jmsclient.history.sql.postgresql.driver import IDLE, IN_FAILED_TRANSACTION, NOT_PREPARED_SQLSTATE, PostgresqlDriver, numbered
+from jmsclient.history.sql.postgresql.psycopg_twin import async_twin
+
+PREPARE_AFTER = 5
+"""The number of uses after which a connection prepares a statement, so that a short-lived one does not pay for it."""
+_USES_BEFORE_PREPARING_AGAIN = 1000
+_INVALID_TEXT_SQLSTATE = "22P02"
+_READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+_CHECK_SAVEPOINT = (RELEASE_SAVEPOINT, SET_SAVEPOINT)
+_uses: WeakKeyDictionary[Any, dict[str, int | str]] = WeakKeyDictionary()
+"""How often each connection has run a frequent statement, or the EXECUTE statement once it is prepared."""
+
+Steps = Generator[Any, Any, Any]
+
+
+class PsycopgDriver(PostgresqlDriver):
+    """A psycopg connection."""
+
+    package = "psycopg"
+    private_names = ("wait",)  # runs a generator that yields the socket events it waits for; all I/O goes through it
+
+    def check(self) -> None:
+        super().check()
+        if not hasattr(psycopg.adapt.Transformer, "as_literal"):
+            raise ConfigurationError(f"SqlHistory needs psycopg 3.1 or later, not {psycopg.__version__}")
+
+    def check_encoding(self) -> None:
+        if self.raw.info.encoding == "ascii":
+            raise HistorySetupError(
+                "the history's database: the connection's encoding is SQL_ASCII, in which psycopg cannot read text; "
+                "add client_encoding='UTF8' to the connection's settings"
+            )
+
+    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
+        settings = {"row_factory": psycopg.rows.tuple_row, "cursor_factory": psycopg.Cursor, "prepare_threshold": None}
+        return self._execute_with(self.connection, statement.replace("?", "%s"), values, **settings)
+
+    @staticmethod
+    async def execute_async(connection: Any, statement: str, values: Sequence[Any]) -> None:
+        async with psycopg.AsyncCursor(connection) as cursor:
+            await cursor.execute(statement.replace("?", "%s"), values, prepare=False)
+
+    def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+        self._join_transaction()
+        if not self.raw.autocommit and self.raw.pgconn.transaction_status == IDLE:  # psycopg would send BEGIN separately
+            statements = [_begin_statement(self.raw), *statements]
+        return self._send(statements, values)
+
+    def commit_alone(self, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+        if self.raw.pgconn.transaction_status != IDLE:
+            return None
+        try:  # the server runs the statements of one message in one transaction
+            return self._send([_READ_COMMITTED, self._prepared("jmsclient_claim", statement, ())], values).rows
+        except psycopg.Error as error:
+            if self._was_deallocated(error):
+                return None
+            raise
+
+    def commit_with(self, statement: str, values: Sequence[Any]) -> bool:
+        try:
+            self._send([*_CHECK_SAVEPOINT, self._prepared("jmsclient_complete", statement, _CHECK_SAVEPOINT), "COMMIT"], values)
+        except psycopg.Error as error:
+            # After an error of the COMMIT itself, no transaction is open.
+            is_open = self.raw.pgconn.transaction_status == IN_FAILED_TRANSACTION
+            if not (is_open and (sqlstate(error) == _INVALID_TEXT_SQLSTATE or self._was_deallocated(error))):
+                raise
+            self._send([ROLL_BACK_TO_SAVEPOINT])
+            return False
+        return True
+
+    def _prepared(self, name: str, statement: str, preamble: Sequence[str]) -> str:
+        """Return a frequent statement, in its prepared form if the connection leads directly to a server process.
+
+        A pooler makes up the process id that it reports at login, because it may run each transaction in another process.
+        """
+        uses = _uses.setdefault(self.raw, {})
+        if isinstance(count := uses.get(name, 0), str):
+            return count
+        uses[name] = count + 1
+        if count + 1 == PREPARE_AFTER:
+            query = "SELECT pg_backend_pid(), ? IN (SELECT name FROM pg_prepared_statements)"
+            [(process, exists)] = self._send([*preamble, query], (name,)).rows
+            if process == self.raw.info.backend_pid:
+                if not exists:
+                    self._send([f"PREPARE {name} AS {numbered(statement)}"])
+                uses[name] = f"EXECUTE {name}({', '.join('?' * statement.count('?'))})"
+        return statement
+
+    def _was_deallocated(self, error: BaseException) -> bool:
+        """Return whether the prepared statements are missing, and stop using them for a while if so.
+
+        psycopg deallocates all statements when a handler rolls back to a savepoint or drops a table.
+        """
+        if missing := sqlstate(error) == NOT_PREPARED_SQLSTATE:
+            _uses[self.raw] = dict.fromkeys(_uses[self.raw], -_USES_BEFORE_PREPARING_AGAIN)
+        return missing
+
+    def _send(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+        transformer = psycopg.adapt.Transformer(self.raw)
+        first, *pieces = "; ".join(statements).encode(transformer.encoding).split(b"?")
+        script = [first]
+        for value, piece in zip(values, pieces, strict=True):
+            script += (b"NULL" if value is None else transformer.as_literal(value), piece)
+        result = self._run_steps(_query(self.raw.pgconn, b"".join(script)))
+        if result.status == pq.ExecStatus.FATAL_ERROR:
+            raise _error_of(result, transformer.encoding)
+        if not result.nfields:
+            return Result((), result.command_tuples or 0)
+        transformer.set_pgresult(result)
+        return Result(transformer.load_rows(0, result.ntuples, tuple), result.ntuples)
+
+    def _run_steps(self, steps: Steps) -> Any:
+        with self.raw.lock:
+            return self.raw.wait(steps)
+
+    @property
+    def is_lost(self) -> bool:
+        return super().is_lost or bool(self.raw.broken)
+
+    def lend_async(self) -> AbstractContextManager[Any]:
+        return async_twin(self, self._tracked)
+
+    def _wrappers(self) -> dict[str, Callable[..., Any]]:
+        # The connection's status is the same whether the handler is waiting for the server or is slow to read its rows.
+        wait = self.raw.wait
+        return super()._wrappers() | {
+            "wait": lambda steps, *arguments, **options: wait(self._tracked(steps), *arguments, **options)
+        }
+
+    def _tracked(self, steps: Steps) -> Steps:
+        """Run one of psycopg's I/O generators, which is resumed with the socket's events."""
+        try:
+            wait_event = next(steps)
+            while True:
+                self.waiting_since = self.waiting_since or time.monotonic()
+                if (ready := (yield wait_event)) and ready & wait_event & EVENT_WRITE:  # the server cannot tell that data is coming
+                    self.waiting_since = None
+                wait_event = steps.send(ready)
+        except StopIteration as end:
+            return end.value
+        except psycopg.Error as error:
+            self.record_error(error)
+            raise
+        finally:
+            self.waiting_since = None
+
+
+def _query(pgconn: Any, script: bytes) -> Steps:
+    """Send a script, and return its last result, which is the error if a statement has failed."""
+    pgconn.send_query(script)
+    while pgconn.flush():
+        if (yield EVENT_READ | EVENT_WRITE):
+            pgconn.consume_input()
+    last = None
+    while True:
+        try:
+            while pgconn.is_busy():
+                if (yield EVENT_READ):
+                    pgconn.consume_input()
+        except psycopg.OperationalError:
+            if last is None or last.status != pq.ExecStatus.FATAL_ERROR:
+                raise
+            return last  # the server has said why it closes the connection
+        if (result := pgconn.get_result()) is None:
+            return last
+        if last is None or last.status != pq.ExecStatus.FATAL_ERROR:
+            last = result
+
+
+def _error_of(result: Any, encoding: str) -> psycopg.Error:
+    code = (result.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()
+    try:
+        error_class = psycopg.errors.lookup(code)
+    except KeyError:
+        error_class = psycopg.OperationalError
+    return error_class(pq.error_message(result, encoding), info=result, encoding=encoding)
+
+
+def _begin_statement(raw: Any) -> str:
+    """Return the statement that begins a transaction with the connection's settings."""
+    words = ["BEGIN"]
+    if raw.isolation_level is not None:
+        words.append(f"ISOLATION LEVEL {raw.isolation_level.name.replace('_', ' ')}")
+    if raw.read_only is not None:
+        words.append("READ ONLY" if raw.read_only else "READ WRITE")
+    if raw.deferrable is not None:
+        words.append("DEFERRABLE" if raw.deferrable else "NOT DEFERRABLE")
+    return " ".join(words)
