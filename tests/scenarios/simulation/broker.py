@@ -53,6 +53,8 @@ class SimulatedBroker(contract.Backend):
         """The latest connection of each worker."""
         self.deliveries: Counter[str] = Counter()
         """The highest delivery count of each order."""
+        self.arrivals: Counter[str] = Counter()
+        """The number of each order's deliveries that reached a worker and were not released to other consumers."""
         self.full_until = 0.0
         """The time until which a queue accepts only the first message of each batch that a worker sends."""
         self._world = world
@@ -192,6 +194,7 @@ class SimulatedReceiver(contract.Receiver):
         self, broker: SimulatedBroker, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink
     ) -> None:
         self._deliveries = broker.deliveries
+        self._arrivals = broker.arrivals
         self._link = link
         self._sink = sink
         self._remote = session.open_receiver(spec, self, None)
@@ -203,6 +206,7 @@ class SimulatedReceiver(contract.Receiver):
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         unsettled = [arrival.tag for arrival in arrivals if not arrival.settled]
         if unsettled:
+            self._arrivals.subtract(arrival.content.body() for arrival in unsettled if outcome.verb is contract.Verb.RELEASE)
             self._link.post("settle", lambda: self._remote.settle(unsettled, outcome), outcome.verb.value, *_labels(unsettled))
         for arrival in arrivals:
             arrival.settled = True
@@ -229,7 +233,11 @@ class SimulatedReceiver(contract.Receiver):
             )
             for arrival in batch
         ]
-        self._link.push("delivery", lambda: self._sink.delivered(worker_arrivals), *_labels(batch))
+        self._link.push("delivery", lambda: self._arrive(worker_arrivals), *_labels(batch))
+
+    def _arrive(self, arrivals: list[Arrival]) -> None:
+        self._arrivals.update(arrival.content.body() for arrival in arrivals)
+        self._sink.delivered(arrivals)
 
     def recall(self) -> None:
         self._link.push("recall", self._sink.recall)

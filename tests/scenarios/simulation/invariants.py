@@ -258,6 +258,18 @@ def in_doubt_has_a_cause(state: FinalState) -> Iterator[str]:
         yield f"{in_doubt} came to be In Doubt"
 
 
+def buffered_is_not_in_doubt(state: FinalState) -> Iterator[str]:
+    """Check that a lost link makes no order In Doubt that the only worker received every time and never started (TR-30)."""
+    broker, config = state.deployment.broker, state.config
+    if config.history or config.resolver or len(state.deployment.hosts) > 1 or not state.faults <= {"cut_link"}:
+        return
+    for name, reason in state.dead_letters:
+        order = state.application.orders[name]
+        was_only_buffered = order.sent == 1 and not order.runs and broker.arrivals[name] == broker.deliveries[name]
+        if reason.startswith("in_doubt") and was_only_buffered and not config.middleware:
+            yield f"{name} was only buffered, and came to be In Doubt"
+
+
 def order_is_kept(state: FinalState) -> Iterator[str]:
     """Check that orders run in sequence if the settings guarantee it (TR-62, TR-71)."""
     position = state.application.runs.index
@@ -346,6 +358,7 @@ INVARIANTS = (
     delayed_messages_are_not_early,
     only_failures_are_dead_letters,
     in_doubt_has_a_cause,
+    buffered_is_not_in_doubt,
     order_is_kept,
     rate_limit_holds,
     stops_are_prompt_and_final,

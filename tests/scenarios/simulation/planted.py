@@ -248,4 +248,11 @@ PLANTED = {
         "nothing_is_stuck",
         {"transacted": True, "faults": [stall_link], "points": ["open"], "seconds": 40},
     ),
+    "reconnect-doubts-buffered-messages": PlantedFault(
+        "trigger.state.in_flight:UnseenMessages.lost",
+        "if self._counts_losses",
+        "if False",
+        "buffered_is_not_in_doubt",
+        {**SERIAL, "history": False, "resolver": False, "prefetch": None, "faults": [cut_link]},
+    ),
 }
