@@ -1,7 +1,7 @@
 """Calls a trigger's handler and resolver: plain functions on threads, `async def` functions on an event loop.
 
-Every call goes through `_execute`, `_execute_async` or the fast path `_execute_with_message`, wrapped by `CallChain`. These methods
-advance the call's record. The job then goes into `finished`, where the pipeline collects it.
+Every call goes through `_execute`, `_execute_async` or their fast paths `_execute_with_message` and `_await_with_message`,
+wrapped by `CallChain`. These methods advance the call's record. The job then goes into `finished`, where the pipeline collects it.
 
 Rules: TR-55, TR-57, TR-62.
 """
@@ -104,14 +104,15 @@ class HandlerExecutor:
         self.inline = may_be_inline and concurrency == 1 and not self._handler_is_async and declaration.resolver is None
         """Whether handlers run on the thread that calls `start`, which then blocks until they end."""
         needs_context = self._uses_history_transaction or transaction is not None or declaration.resolver is not None
-        is_simple = not (needs_context or self._wraps_async)
+        is_simple = not (needs_context or self._wraps_async) and timeout is None
         self._call_with_message = call if isinstance(call, CallWithMessage) and is_simple else None
         self._function: Any = self._call_with_message and self._call_with_message.function
         uses_threads = not self.inline and (
             not self._handler_is_async or (declaration.resolver is not None and not self._resolver_is_async)
         )
         execute = self._execute if self._function is None else self._execute_with_message
-        self._chain = chain = CallChain(declaration, execute, self._execute_async, peer=peer, timeout=timeout)
+        execute_async = self._execute_async if self._function is None else self._await_with_message
+        self._chain = chain = CallChain(declaration, execute, execute_async, peer=peer, timeout=timeout)
         is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
         self._threads = HandlerThreads(
             name, concurrency if uses_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
@@ -138,6 +139,8 @@ class HandlerExecutor:
                 self.finished.append(job)
         elif self._loop is None:
             self._threads.start(jobs)
+        elif self._handler_is_async and self._declaration.resolver is None:
+            self._loop.start(jobs)
         else:
             async_jobs = [job for job in jobs if self._is_async(job)]
             self._threads.start([job for job in jobs if not self._is_async(job)])
@@ -236,21 +239,31 @@ class HandlerExecutor:
     def _execute_with_message(self, item: Any) -> None:
         """Call a handler that takes only the message or its body.
 
-        This is the fast path of `_execute`. For speed, it detects a forked child process without using `call_contained`.
+        This is the fast path of `_execute`. For speed, it detects a forked child process without using `call_contained`. It
+        also sets the record's state directly, because without a timeout or a transaction no other thread changes it.
         """
         call, fork_count = item.call, forks.number
-        call.thread = get_ident()
+        call.thread, call.state = get_ident(), RUNNING
         try:
-            call.advance(RUNNING)
             result = self._function(item.message)
             if forks.number != fork_count:
                 exit_child()
             if result is not None and self._call_with_message is not None:
                 self._call_with_message.check(result)
-            call.advance(RETURNED)
+            call.state = RETURNED
         except BaseException as error:  # noqa: BLE001  # any error of the handler is the result of the call
             if forks.number != fork_count:
                 exit_child(error)
+            call.fail(error)
+
+    async def _await_with_message(self, item: Any) -> None:
+        """Call an `async def` handler that takes only the message or its body. This is the fast path of `_execute_async`."""
+        call = item.call
+        call.thread, call.task, call.state = get_ident(), asyncio.current_task(), RUNNING
+        try:
+            await await_contained(self._function(item.message))
+            call.state = RETURNED
+        except BaseException as error:  # noqa: BLE001  # any error, including cancellation, is the result of the call
             call.fail(error)
 
     def _execute(self, job: Job) -> None:
