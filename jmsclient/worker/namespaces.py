@@ -153,7 +153,7 @@ class Announcement:
             texts = {notice.name: notice.text for notice in self._history.notices.read(CONSUMERS)}
         others = []
         for key, text in texts.items():
-            with suppress(ValueError, KeyError, TypeError):  # a damaged notice must not keep a worker from starting
+            with suppress(ValueError, KeyError, TypeError, RecursionError):  # a damaged notice must not keep a worker from starting
                 posted = json.loads(text)
                 if key != self._key and not is_dead(posted["owner"]):
                     others += [(posted["worker"], AnnouncedSource(**source)) for source in posted["sources"]]
