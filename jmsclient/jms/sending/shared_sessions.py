@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 from jmsclient.clock import Clock, SystemWakeup
@@ -115,7 +115,7 @@ class _SessionRequest:
     user: object
     destination: Destination | None
     transacted: bool
-    wakeup: SystemWakeup | None = None
+    wakeup: SystemWakeup = field(default_factory=SystemWakeup)
     is_granted: bool = False
     session: PooledSession | None = None
 
@@ -219,12 +219,7 @@ class SharedSessions:
         """Wait for a free session. Return None if the caller is to open one instead."""
         with self._lock:
             self._waiting.append(request)
-            self._grant_requests()
-            if request.is_granted:
-                return request.session
-            wakeup = request.wakeup = SystemWakeup()
         while True:
-            wakeup.wait(WAIT_INTERVAL)
             with self._lock:
                 self._grant_requests()
                 if request.is_granted:
@@ -232,6 +227,7 @@ class SharedSessions:
                 if (error := self._reason_to_give_up(deadline, open_deadline)) is not None:
                     self._waiting.remove(request)
                     raise error
+            request.wakeup.wait(WAIT_INTERVAL)
 
     def _open(self, user: object, deadline: float | None, timeout: float, *, transacted: bool) -> PooledSession | None:
         """Open a session and lend it to `user`. Return None at the broker's limit."""
@@ -313,8 +309,7 @@ class SharedSessions:
                 return
             self._waiting.remove(request)
             request.is_granted = True
-            if request.wakeup is not None:
-                request.wakeup.wake()
+            request.wakeup.wake()
 
     def _best_session(self, request: _SessionRequest) -> PooledSession | None:
         return next((session for session in self._candidates(request) if self._connections.may_use(session.connection)), None)
