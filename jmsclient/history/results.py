@@ -61,6 +61,17 @@ class HistoryTransaction:
         self.after_end: Callable[[bool], None] | None = None
         """The function that the worker calls at the end, with whether it has committed (not for applications)."""
 
+    def is_outage(self, error: BaseException) -> bool:
+        """Return whether an error means that this transaction's database is unavailable.
+
+        Args:
+            error: An error that the handler has raised or caught.
+
+        Returns:
+            False for the errors of other connections.
+        """
+        return False
+
 
 def _do_nothing() -> None:
     """Do nothing. This is the `abandon` function of commands that have not been sent yet."""

@@ -59,6 +59,9 @@ class SqlTransaction(HistoryTransaction):
         super().__init__(driver.handler_connection)
         self.driver = driver
 
+    def is_outage(self, error: BaseException) -> bool:
+        return self.driver.is_lost or self.driver.outage_in(error) is not None
+
 
 class HandlerRuns:
     """Runs handlers in open transactions. Thread-safe.

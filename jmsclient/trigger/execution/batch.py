@@ -109,6 +109,7 @@ class BatchArguments:
 
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
+        self._outage: BaseException | None = None  # an error passed to `fail` that is no fault of its message
         batch.call.message_errors = self._errors
         self._shares_transaction = batch.call.shares_transaction
         self.members: list[tuple[WorkItem, Delivery]] = []
@@ -137,6 +138,8 @@ class BatchArguments:
             queued_sends = delivery.mark_returned()
             if delivery.failure is None:
                 requests += [(item.token, pending) for pending in queued_sends]
+            elif self._shares_transaction and delivery.transaction is not None and delivery.transaction.is_outage(delivery.failure):
+                self._outage = delivery.failure
             else:
                 self._errors[item.token] = delivery.failure
         return requests
@@ -146,6 +149,8 @@ class BatchArguments:
 
         In a shared history transaction, one failed message is enough, because its writes cannot be undone separately.
         """
+        if self._outage is not None:
+            raise self._outage
         if self._shares_transaction:
             for _, delivery in self.members:
                 if delivery.failure is not None:

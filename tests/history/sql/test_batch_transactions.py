@@ -219,6 +219,34 @@ def test_lost_connection_that_is_passed_to_fail_reruns_the_batch(shop, failed):
     assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, ORDERS, [])
 
 
+@pytest.mark.parametrize("shop", SERVERS[:1], indirect=True)
+@pytest.mark.parametrize("raises", [False, True])
+def test_outage_that_is_passed_to_fail_is_noticed_beside_other_errors(shop, raises):
+    def fail_b_and_c(deliveries, connection):
+        fail_b(deliveries, connection)
+        if len(shop.calls) == 1:
+            try:
+                with connection.transaction():
+                    connection.execute("SET LOCAL transaction_read_only = on")
+                    connection.execute(f"DELETE FROM {shop.table}")
+            except psycopg.Error as error:
+                deliveries["c"].fail(error)
+            if raises:
+                raise KeyError("unrelated")
+
+    shop.process(fail_b_and_c)
+    assert (shop.booked, shop.sent(ERRORS)) == (OTHERS, ["b"])
+
+
+def test_failed_message_of_a_handler_that_commits_is_not_retried(shop):
+    def commit_and_fail(deliveries, connection):
+        connection.commit()
+        deliveries["b"].fail(TransientError("busy"))
+
+    shop.process(commit_and_fail, retry=Retry(times=1, first=0.01))
+    assert (shop.calls, shop.booked, sorted(shop.sent(ERRORS))) == (["abcd"], ORDERS, ORDERS)
+
+
 @on_postgresql
 def test_deferred_constraint_fails_only_its_message(shop):
     shop.execute(f"CREATE TABLE {shop.table}_lines (name VARCHAR(9) REFERENCES {shop.table} DEFERRABLE INITIALLY DEFERRED)")
