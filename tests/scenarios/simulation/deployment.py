@@ -46,7 +46,7 @@ class Deployment:
         for queue in self.dead_letter_queues:
             self.broker.administration.pause_consumption(queue)  # moving messages requires a paused queue
         self.hosts = [
-            Host(name, world, application, self.broker, SimulatedHistory(world, self.history))
+            Host(name, world, application, self.broker, SimulatedHistory(world, self.history, on_loop=application.config.on_loop))
             for name in world.draw("hosts", "A", "AB")
         ]
         self.faults: Counter[str] = Counter()

@@ -31,6 +31,8 @@ class Handler:
         self._orders = orders
         self._failure_probability = world.draw("failing", 0.0, 0.15, 0.4)
         self._durations = world.draw("durations", (0,), (0, 0, 0, 0, 0, 0.05), (0, 0.003, 0.05), (0, 0.05, 1, 12))
+        if config.timeout and config.parameter == "transaction":  # the deadline then falls just before or in the commit
+            self._durations = (*self._durations, config.timeout - 0.001, config.timeout)
 
     def function(self) -> Callable[..., Any]:
         """Return the function to declare, with the drawn parameters."""

@@ -5,13 +5,16 @@ The real memory history stores the entries.
 
 from __future__ import annotations
 
+import asyncio
 import queue
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+
+from sqlalchemy.util import await_only
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history.contract import (
@@ -25,12 +28,13 @@ from jmsclient.history.contract import (
 )
 from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.sql.async_driver import current_loop, run_on_loop
 from jmsclient.message.envelope import decode
 from tests.scenarios.simulation.application import TRIGGER
 from tests.scenarios.simulation.middleware import Call
 from tests.scenarios.simulation.network import Pipe
 from tests.scenarios.simulation.orders import order_in
-from tests.scenarios.simulation.scheduler import SimpleQueue
+from tests.scenarios.simulation.scheduler import Process, SimpleQueue
 from tests.scenarios.simulation.world import World
 
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting", "next_due", "release_due")
@@ -47,6 +51,8 @@ class HistoryServer:
         self.requests = Pipe(world, world.servers, "history")
         self.store = MemoryHistory()
         self.losses = 0
+        self.open_transactions: list[Process] = []
+        """The process of each transaction that has begun, and whose commit or rollback has not run to its end."""
         self.ever_parked: set[str] = set()
         self.forgotten: set[str] = set()
         """The orders that were parked, in a join's set or in the outbox when the store lost its entries."""
@@ -100,14 +106,33 @@ class HistoryServer:
         return replace(reply, cautious=True) if self.losses else reply
 
 
+class LoopResponse:
+    """A response that code in `run_on_loop` waits for. As with an async driver, the loop keeps running and may cancel the wait."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._future = loop.create_future()
+
+    def put(self, result: Any) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._future.get_loop().call_soon_threadsafe(self._future.set_result, result)
+
+    def get(self, timeout: float) -> Any:
+        await_only(asyncio.wait([self._future], timeout=timeout))
+        if not self._future.done():
+            raise queue.Empty
+        return self._future.result()
+
+
 class SimulatedHistory(DocumentHistory):
     """One host's connection to the history server. Requests and replies are lost until `unavailable_until`."""
 
     durable = True
     transactional = True
+    transaction_styles = ("plain", "async")
     batch_transactions = True
 
-    def __init__(self, world: World, server: HistoryServer) -> None:
+    def __init__(self, world: World, server: HistoryServer, *, on_loop: bool) -> None:
+        self.run_on_loop = run_on_loop if on_loop else None
         self.unavailable_until = 0.0
         self.next_request_delay = 0.0
         """The delay of the next request in seconds. Its client times out, and requests on a new connection overtake it."""
@@ -134,7 +159,31 @@ class SimulatedHistory(DocumentHistory):
 
         The connection is a list, to which the handler appends its call.
         """
-        world, worker, calls = self._world, self._world.scheduler.current.process, []
+        worker, calls = self._world.scheduler.current.process, []
+        self._request(lambda: None)
+        self._server.open_transactions.append(worker)
+        try:
+            yield HistoryTransaction(calls)
+        except (Exception, asyncio.CancelledError):
+            with self._ending(worker), suppress(HistoryUnavailableError):
+                self._world.fault_point("rollback", worker, "in the database")
+                self._request(lambda: None)
+            raise
+        with self._ending(worker):
+            self._commit(completion, calls, worker)
+
+    @contextmanager
+    def _ending(self, worker: Process) -> Iterator[None]:
+        """End a transaction with the block, unless a cancellation interrupts it."""
+        try:
+            yield
+        except Exception:
+            self._server.open_transactions.remove(worker)
+            raise
+        self._server.open_transactions.remove(worker)
+
+    def _commit(self, completion: Completions, calls: list[Call], worker: Process) -> None:
+        world = self._world
 
         def commit() -> bool:
             done = self._server.complete_all(as_completions(completion))
@@ -143,8 +192,6 @@ class SimulatedHistory(DocumentHistory):
             world.fault_point("commit done", worker, "in the database:", "yes" if done else "no")
             return done
 
-        self._request(lambda: None)
-        yield HistoryTransaction(calls)
         world.fault_point("commit", worker, "in the database")
         if not world.faults_stopped and world.chance(0.15):
             world.log("a deferred constraint fails")
@@ -188,7 +235,7 @@ class SimulatedHistory(DocumentHistory):
         A commit sets `locks_entry`. It holds the lock on its entry, so no later request can overtake it.
         """
         scheduler = self._world.scheduler
-        response = SimpleQueue(scheduler)
+        response = SimpleQueue(scheduler) if (loop := current_loop()) is None else LoopResponse(loop)
 
         def serve() -> None:
             result = call()

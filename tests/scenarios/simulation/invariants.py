@@ -158,6 +158,18 @@ def no_unpermitted_second_run(state: FinalState) -> Iterator[str]:
             yield f"{', '.join(runs)} took effect, and a further run was permitted {order.permits} times"
 
 
+def database_transactions_end_properly(state: FinalState) -> Iterator[str]:
+    """Check that only a run that returned commits, and that no cancellation interrupts a commit or a rollback (TR-36).
+
+    A stop cannot end a plain handler, and waits only briefly for a history that does not respond.
+    """
+    for run in state.application.runs:
+        if run.committed and run.outcome != "returned":
+            yield f"{run.name} was {run.outcome} and has committed"
+    if state.config.handler != "plain" and not state.faults & {"kill", *DELAY_FAULTS}:
+        yield from (f"{worker.name} has left a transaction open" for worker in state.deployment.history.open_transactions)
+
+
 def sends_match_run_outcome(state: FinalState) -> Iterator[str]:
     """Check that no message arrives twice or from a failed or timed-out run, and that transactions are atomic (TR-37)."""
     config = state.config
@@ -278,10 +290,19 @@ def order_is_kept(state: FinalState) -> Iterator[str]:
             yield f"{second.runs[0].name} ran before {first.runs[-1].name}"
 
 
-def _successive_orders(state: FinalState) -> list[tuple[Order, Order]]:
+def batches_commit_in_order(state: FinalState) -> Iterator[str]:
+    """Check that the batches of an ordered trigger commit their orders in sequence, also after a rollback (TR-48, TR-62)."""
+    if state.config.parameter == "transaction" and state.config.non_persistent == "check":
+        committed = [run.order for run in state.application.runs if run.committed]
+        for first, second in _successive_orders(state, in_batches=True):
+            if first in committed and second in committed and committed.index(second) < committed.index(first):
+                yield f"{second.name} committed before {first.name}"
+
+
+def _successive_orders(state: FinalState, *, in_batches: bool = False) -> list[tuple[Order, Order]]:
     """Return the pairs of orders whose sequence is guaranteed. One worker must receive all messages over one connection."""
     config = state.config
-    serial = config.concurrency == config.micro_batch == config.batch == 1 and config.ordered
+    serial = config.concurrency == config.micro_batch == 1 and (config.batch == 1 or in_batches) and config.ordered
     one_link = len(state.deployment.hosts) == 1 and state.faults <= HARMLESS_FAULTS | {"lose_history", "stall_history"}
     if not one_link or not (serial or config.order_by) or len(state.application.sources) > 1:
         return []
@@ -350,6 +371,7 @@ INVARIANTS = (
     workers_report_no_errors,
     nothing_is_lost,
     no_unpermitted_second_run,
+    database_transactions_end_properly,
     sends_match_run_outcome,
     sends_keep_their_order,
     batches_send_in_order,
@@ -360,6 +382,7 @@ INVARIANTS = (
     in_doubt_has_a_cause,
     buffered_is_not_in_doubt,
     order_is_kept,
+    batches_commit_in_order,
     rate_limit_holds,
     stops_are_prompt_and_final,
     no_false_loss_events,

@@ -62,6 +62,7 @@ DEAD_LETTERING = {"failing": 0.4, "retry": None, "on_error": "dead_letter", "on_
 PARKING = {"transacted": False, "in_doubt": "park"}
 RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
+ON_THE_LOOP = {**RECORDING, "handler": "async", "on_loop": True}
 
 PLANTED = {
     # Bugs that were fixed before the simulation existed.
@@ -162,6 +163,27 @@ PLANTED = {
         "0.0",
         "delayed_messages_are_not_early",
         {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "delivery_delay": 8.0},
+    ),
+    "retried-member-is-overtaken": PlantedFault(
+        "trigger.pipeline.batch_order:BatchOrder._next_call",
+        "takewhile(",
+        "filter(",
+        "batches_commit_in_order",
+        {**SERIAL, **RECORDING, **BATCHING, "failing": 0.4, "retry": 2, "faults": [send_again]},
+    ),
+    "stop-interrupts-an-async-commit": PlantedFault(
+        "trigger.execution.transaction:await_in_transaction",
+        "await_uninterrupted(run_on_loop(partial(transaction.__exit__, None",
+        "(run_on_loop(partial(transaction.__exit__, None",
+        "database_transactions_end_properly",
+        {**ON_THE_LOOP, "faults": [restart], "points": ["commit"]},
+    ),
+    "timed-out-async-handler-commits": PlantedFault(
+        "trigger.execution.timeouts:HandlerTimeout.wait_for",
+        "raise HandlerTimeoutError(self._timeout_text).with_traceback(traceback) from None",
+        "return",
+        "database_transactions_end_properly",
+        {**ON_THE_LOOP, "timeout": 0.5, "durations": [1]},
     ),
     # Bugs that the simulation found.
     "suppressed-middleware-error-sends": PlantedFault(

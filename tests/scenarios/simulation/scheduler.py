@@ -96,7 +96,7 @@ class Scheduler:
             self.sleep(0.03 * self._random())
         elif chance < self._switching and self._ready:
             self._ready.append(self.current)
-            self._main_greenlet.switch()
+            self._leave_thread()
 
     def sleep(self, seconds: float) -> None:
         self.wait([], self.now + seconds)
@@ -108,8 +108,12 @@ class Scheduler:
         thread = self.current
         waiters.append(thread)
         self._suspend(thread, deadline)
-        self._main_greenlet.switch()
+        self._leave_thread()
         waiters.remove(thread)
+
+    def _leave_thread(self) -> None:
+        self.current.greenlet = getcurrent()  # `run_on_loop` runs its function in a greenlet of its own
+        self._main_greenlet.switch()
 
     def wake(self, waiters: list[Thread]) -> None:
         for thread in waiters:

@@ -56,6 +56,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "sends": (0.4, 1, (3,)),
     "delivery_delay": (0.4, None, (0.5, 8.0)),
     "oversized": (0.15, 0.0, (0.25,)),
+    "on_loop": (0.7, False, (True,)),
     "on_commit": (0.3, False, (True,)),
     "abandoned": (0.05, "ask", ("retry",)),
     "body_check": (0.1, False, (True,)),
@@ -73,7 +74,8 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
 
 Each feature is rare, because many features at once would hide each other's bugs. `sends` is the number of messages per queue.
 `oversized` is the fraction of runs whose messages the broker refuses permanently. With `on_commit`, a commit callback sends the
-messages. `delivery_delay` applies to the messages that go through an outbox.
+messages. `delivery_delay` applies to the messages that go through an outbox. With `on_loop`, an async handler's history transaction
+begins and ends on its event loop instead of on a thread.
 """
 
 EXEMPT = {
@@ -129,7 +131,7 @@ def _fit_history(config: SimpleNamespace) -> None:
 def _fit_handler(config: SimpleNamespace) -> None:
     fits = {
         "session": config.transacted and config.handler != "decorated",
-        "transaction": config.history and not config.transacted and config.handler == "plain" and config.source != "and",
+        "transaction": config.history and not config.transacted and config.handler != "decorated",
         "message only": not config.transacted and not config.is_set_join,
         "body": not config.is_set_join,
     }
@@ -143,5 +145,6 @@ def _fit_handler(config: SimpleNamespace) -> None:
         config.oversized = 0.0
     if not config.outbox:
         config.delivery_delay = None
+    config.on_loop &= config.parameter == "transaction" and config.handler != "plain"
     config.on_commit &= config.parameter == "transaction"
     config.commits = config.transacted or config.parameter == "transaction"
