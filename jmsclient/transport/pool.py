@@ -122,7 +122,7 @@ class ConnectionPool(Transport):
     def close_unused(self) -> None:
         """Close the additional connections that have no session."""
         with self._lock:
-            unused = [other for other in self._connections[1:] if not other.session_count and other not in self._reserved]
+            unused = tuple(other for other in self._connections[1:] if not other.session_count and other not in self._reserved)
             self._connections = tuple(other for other in self._connections if other not in unused)
         for connection in unused:
             with suppress(JmsClientError):

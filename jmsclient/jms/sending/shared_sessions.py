@@ -163,7 +163,8 @@ class SharedSessions:
             SessionLimitError: The broker allows no further session, and none became free.
             JmsClientError: No session could be opened.
         """
-        session = self._take_usual(user, destination, transacted)
+        with self._lock:
+            session = self._take_usual(user, destination, transacted)
         while session is None:
             session = self._take(_SessionRequest(user, destination, transacted), deadline, self._clock.deadline(open_timeout))
             if session is None:
@@ -176,8 +177,8 @@ class SharedSessions:
     def discard(self, user: object) -> None:
         """Close the sessions on which `user` is sending, which ends those sends, and those on which its last send failed."""
         with self._lock:
-            failed = [session for session in self._idle if session.may_be_blocked]
-            sessions = [session for session in (*self._lent, *failed) if session.user is user]
+            failed = (session for session in self._idle if session.may_be_blocked)
+            sessions = tuple(session for session in (*self._lent, *failed) if session.user is user)
             self._remove(sessions)
         if sessions:
             self._discard(sessions)
@@ -202,18 +203,6 @@ class SharedSessions:
         self._discard(sessions)
         if sweeper is not None:
             sweeper.join(CLOSE_TIMEOUT)
-
-    def _take_usual(self, user: object, destination: Destination, transacted: bool) -> PooledSession | None:
-        """Take the session on which `user` last sent to this destination, if it is free. This is the hot path."""
-        with self._lock:
-            for session in reversed(self._idle):
-                if session.user is user and session.transacted == transacted and session.senders.has_sender(destination):
-                    if not self._connections.may_use(session.connection):
-                        return None
-                    self._idle.remove(session)
-                    self._lent.append(session)
-                    return session
-        return None
 
     def _take(self, request: _SessionRequest, deadline: float | None, open_deadline: float | None) -> PooledSession | None:
         """Wait for a free session. Return None if the caller is to open one instead."""
@@ -280,12 +269,7 @@ class SharedSessions:
         is_needed = True
         while is_needed and not self._stopped.wait(IDLE_TIMEOUT):
             with self._lock:
-                unused = [session for session in self._idle if not session.recently_used][: len(self) - 1]
-                self._remove(unused)
-                for session in self._idle:
-                    session.recently_used = False
-                if unused:
-                    self._limit_error = None
+                unused = self._take_unused()
                 if not (is_needed := len(self) > 1):
                     self._sweeper = None
             if unused:
@@ -293,6 +277,27 @@ class SharedSessions:
             self._connections.close_unused()
 
     # -- methods that require the lock ------------------------------------------------------------------------------
+
+    def _take_usual(self, user: object, destination: Destination, transacted: bool) -> PooledSession | None:
+        """Take the session on which `user` last sent to this destination, if it is free. This is the hot path."""
+        for session in reversed(self._idle):
+            if session.user is user and session.transacted == transacted and session.senders.has_sender(destination):
+                if not self._connections.may_use(session.connection):
+                    return None
+                self._idle.remove(session)
+                self._lent.append(session)
+                return session
+        return None
+
+    def _take_unused(self) -> list[PooledSession]:
+        """Remove and return the sessions that were not used since the previous call, but leave one in the pool."""
+        unused = [session for session in self._idle if not session.recently_used][: len(self) - 1]
+        self._remove(unused)
+        for session in self._idle:
+            session.recently_used = False
+        if unused:
+            self._limit_error = None
+        return unused
 
     def _grant_requests(self) -> None:
         """Give the waiting requests, oldest first, a free session or the turn to open one."""

@@ -178,18 +178,7 @@ class SendQueue:
         """Fail the calls with a message that cannot be sent, before any of theirs is. Return the others to their backlog."""
         refusals = [self._check(publication) if publication.needs_check else {} for publication in backlog.sending]
         with self._lock:
-            batch, later, backlog.sending, backlog.waiting = backlog.sending, backlog.waiting, [], []
-            for publication, errors in zip(batch, refusals, strict=True):
-                publication.needs_check = False
-                if publication.in_transaction and errors:
-                    publication.refused = errors  # so that the batch's rerun leaves out all of these messages
-                for token, error in errors.items():
-                    if publication.on_done is not None:
-                        _refuse(publication, token, error)
-                if publication.on_done is not None:
-                    self._enqueue(publication)
-            backlog.waiting += later
-            self._drop_if_empty(backlog)
+            self._record_check(backlog, refusals)
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for publication in backlog.sending for message in publication.attempted]
@@ -278,6 +267,20 @@ class SendQueue:
             if backlog is None:
                 backlog = self._backlogs[destination.route] = SendBacklog(destination, retry_at=self._clock.monotonic())
             backlog.waiting.append(publication)
+
+    def _record_check(self, backlog: SendBacklog, refusals: Sequence[dict[str, JmsClientError]]) -> None:
+        batch, later, backlog.sending, backlog.waiting = backlog.sending, backlog.waiting, [], []
+        for publication, errors in zip(batch, refusals, strict=True):
+            publication.needs_check = False
+            if publication.in_transaction and errors:
+                publication.refused = errors  # so that the batch's rerun leaves out all of these messages
+            for token, error in errors.items():
+                if publication.on_done is not None:
+                    _refuse(publication, token, error)
+            if publication.on_done is not None:
+                self._enqueue(publication)
+        backlog.waiting += later
+        self._drop_if_empty(backlog)
 
     def _record_result(self, backlog: SendBacklog, error: BaseException | None) -> bool:
         """Apply the result of a send attempt. Return whether a temporary error forces a retry to this destination."""
