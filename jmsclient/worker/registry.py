@@ -22,7 +22,7 @@ from jmsclient.options import (
     check_seconds,
 )
 from jmsclient.settings import SettingsSource
-from jmsclient.trigger.declaration.binding import bind_handler
+from jmsclient.trigger.declaration.binding import bind_handler, conversion_problems
 from jmsclient.trigger.declaration.joins import Activation, JoinKind, JoinSpec
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
@@ -186,6 +186,8 @@ class TriggerRegistry:
             except ConfigurationError:  # the handler may still be valid, because the settings file may set `batch` or `transacted`
                 _check_signature(TriggerTables().apply(definition))
             self._check_not_running(name)
+            for problem in conversion_problems(function):
+                warnings.warn(f"{problem}, so a body may not arrive as it was sent; use another type", stacklevel=2)
             self._add(name, definition)
             return function
 

@@ -8,21 +8,37 @@ from __future__ import annotations
 
 import functools
 import inspect
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
+from inspect import Parameter
+from numbers import Number
+from types import NoneType, UnionType
+from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import HistoryTransaction, TransactionStyle
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
-from jmsclient.message.typed_bodies import Convert, convert_content, converter
+from jmsclient.message.typed_bodies import convert_content, converter
+from jmsclient.message.typed_fields import Convert
 from jmsclient.trigger.declaration.joins import JoinSpec, set_in_order
 from jmsclient.trigger.declaration.orm import is_async_orm_session, is_orm_session, with_orm_session
+from jmsclient.trigger.declaration.signatures import (
+    Unresolved,
+    called_function,
+    check_wrapper,
+    hidden_function,
+    parameters_of,
+    with_parameters,
+)
 from jmsclient.trigger.delivery import Delivery
 
 Argument = Callable[[Message, Delivery], Any]
+INJECTING_FRAMEWORKS = ("fastapi.", "fast_depends.", "faststream.")
+"""The packages whose markers, such as `Depends`, are no usable defaults, because only their framework replaces them."""
+CONTEXT_NAME = re.compile(r"\b(Message|Delivery|HistoryTransaction)\b")
 STYLE_REQUIREMENTS: dict[TransactionStyle, str] = {
     "plain": "on an AsyncEngine, a HistoryTransaction requires `async def`, also for any decorator; or pass SqlHistory an Engine",
     "async": "an `async def` handler's HistoryTransaction requires a postgresql:// history or SqlHistory(async_engine)",
@@ -54,17 +70,17 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
     Raises:
         ConfigurationError: A parameter cannot be filled, or the handler is a generator.
     """
-    arguments = _plan_arguments(function, lambda hint: hint, transacted=transacted)
-    checked_function = _with_session(function, _with_result_check(function))
+    arguments, invoke = _plan_arguments(function, lambda hint: hint, transacted=transacted)
+    checked_function = _with_session(function, _with_result_check(function, invoke))
 
     def call(message: Message, delivery: Delivery) -> Any:
         return checked_function(*[argument(message, delivery) for argument in arguments])
 
     if arguments == [_message_argument]:
-        return CallWithMessage(function, function)
+        return CallWithMessage(function, invoke)
     if not any(argument in (_delivery_argument, _transaction_argument, _session_argument) for argument in arguments):
         no_delivery: Any = None
-        return CallWithMessage(function, lambda message: function(*[argument(message, no_delivery) for argument in arguments]))
+        return CallWithMessage(function, lambda message: invoke(*[argument(message, no_delivery) for argument in arguments]))
     if arguments[1:] == [_delivery_argument]:  # shortcut for the common signature (body, delivery)
         body = arguments[0]
         return lambda message, delivery: checked_function(body(message, delivery), delivery)
@@ -109,7 +125,7 @@ def wraps_async(function: Callable[..., Any]) -> bool:
         return False
     while isinstance(function, functools.partial):
         function = function.func
-    candidates = (function, _annotated_function(function))
+    candidates = (function, called_function(function))
     return _encloses_async(function) or any(is_async(inspect.unwrap(candidate, stop=is_async)) for candidate in candidates)
 
 
@@ -125,25 +141,23 @@ def _encloses_async(function: Callable[..., Any]) -> bool:
 def bind_key_function(setting: str, function: Any) -> Callable[[Message], Any]:
     """Bind a key function like a handler. A parameter without an annotation gets the message. Raises ConfigurationError."""
     try:
-        arguments = _plan_arguments(function, lambda hint: hint or Message, transacted=False)
+        arguments, invoke = _plan_arguments(function, lambda hint: hint or Message, transacted=False)
     except ConfigurationError as error:
         raise ConfigurationError(f"{setting}={str(error).removeprefix('handler ')}") from error
     if is_async(function) or not arguments or _delivery_argument in arguments or _transaction_argument in arguments:
         raise ConfigurationError(f"{setting}={_name(function)}: expected a plain function that takes the Message or its body")
     no_delivery: Any = None
-    return lambda message: function(*[argument(message, no_delivery) for argument in arguments])
+    return lambda message: invoke(*[argument(message, no_delivery) for argument in arguments])
 
 
-def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a plain function so that it raises ConfigurationError if it returns a coroutine or generator.
-
-    Return an async function unchanged.
-    """
+def _with_result_check(function: Callable[..., Any], invoke: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `invoke`, which calls `function`, so that it raises ConfigurationError if a plain function returns a coroutine or
+    generator."""
     if is_async(function) or wraps_async(function):
-        return function
+        return invoke
 
     def call(*arguments: Any) -> Any:
-        result = function(*arguments)
+        result = invoke(*arguments)
         if result is not None:
             reject_lazy_result(function, result)
         return result
@@ -188,8 +202,8 @@ class BatchCall:
 
     def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._arguments = _plan_arguments(function, _list_element_type, transacted=transacted)
-        self._function = _with_session(function, _with_result_check(function))
+        self._arguments, invoke = _plan_arguments(function, _list_element_type, transacted=transacted)
+        self._function = _with_session(function, _with_result_check(function, invoke))
         self._is_shared = [argument in (_session_argument, _transaction_argument) for argument in self._arguments]
         self._per_message = [argument for argument, shared in zip(self._arguments, self._is_shared, strict=True) if not shared]
         self._takes_body = any(argument not in (_message_argument, _delivery_argument) for argument in self._per_message)
@@ -219,8 +233,8 @@ class SetCall:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._arguments = _plan_arguments(function, _set_element_type, transacted=False)
-        self._function = _with_session(function, _with_result_check(function))
+        self._arguments, invoke = _plan_arguments(function, _set_element_type, transacted=False)
+        self._function = _with_session(function, _with_result_check(function, invoke))
 
     def __call__(self, messages: Sequence[Message], delivery: Delivery) -> Any:
         rows = [[argument(message, delivery) for argument in self._arguments] for message in messages]
@@ -244,8 +258,10 @@ def _list_element_type(hint: Any) -> Any:
     return get_args(hint)[0] if get_origin(hint) is list and len(get_args(hint)) == 1 else None
 
 
-def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], Any], *, transacted: bool) -> list[Argument]:
-    """Return one function per parameter, which builds that argument from a message and its delivery.
+def _plan_arguments(
+    function: Callable[..., Any], element_type: Callable[[Any], Any], *, transacted: bool
+) -> tuple[list[Argument], Callable[..., Any]]:
+    """Return the functions that build the arguments from a message and its delivery, and the callable that takes them in order.
 
     `element_type` maps a parameter's annotation to the type that each message is converted to.
     """
@@ -254,56 +270,111 @@ def _plan_arguments(function: Callable[..., Any], element_type: Callable[[Any], 
             f"handler {_name(function)}: expected a function or a callable object, not a "
             f"{'class' if inspect.isclass(function) else type(function).__name__}"
         )
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+    if inspect.isgeneratorfunction(called_function(function)) or inspect.isasyncgenfunction(called_function(function)):
         raise ConfigurationError(
             f"handler {_name(function)} is a generator, so calling it runs nothing; use return instead of yield"
         )
     try:
-        hints = get_type_hints(_annotated_function(function))
-    except (NameError, TypeError) as error:
-        raise ConfigurationError(f"handler {_name(function)}: its annotations cannot be resolved: {error}") from error
-    try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = parameters_of(function)
     except ValueError as error:  # some functions written in C have no signature
         raise ConfigurationError(f"handler {_name(function)}: {error}; wrap it in a function with annotations") from error
-    arguments: list[Argument] = []
-    body_count = 0
-    for parameter in parameters:
-        if parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL):
-            if parameter.default is parameter.empty and parameter.kind is parameter.KEYWORD_ONLY:
-                raise ConfigurationError(f"handler {_name(function)}: keyword-only parameter {parameter.name!r} cannot be filled")
-            continue
-        argument = _plan_argument(
-            element_type(hints.get(parameter.name)), hints.get(parameter.name), parameter.name, function, element_type
-        )
-        body_count += argument not in (_message_argument, _delivery_argument, _transaction_argument, _session_argument)
-        arguments.append(argument)
-    if not arguments and any(declared.kind is declared.VAR_POSITIONAL for declared in parameters) and _encloses_async(function):
+    filled = _filled_parameters(parameters, element_type)
+    arguments = [_plan_argument(parameter, function, element_type) for parameter in filled]
+    hints = [_annotation(parameter) for parameter in filled]
+    if not arguments and _hides_parameters(function, parameters, element_type):
         raise ConfigurationError(f"handler {_name(function)}: its decorator hides its parameters; add @functools.wraps to it")
     if _session_argument in arguments and not transacted:
         raise ConfigurationError(f"handler {_name(function)}: only a trigger with transacted=True gives its handler a Session")
-    if AsyncSession in hints.values() and (Session in hints.values() or not is_async(function)):
+    if AsyncSession in hints and (Session in hints or not is_async(function)):
         raise ConfigurationError(f"handler {_name(function)}: an aio.Session requires an `async def` that takes no other Session")
-    if body_count > 1:
+    if sum(not _is_context(element_type(hint)) for hint in hints) > 1:
         raise ConfigurationError(f"handler {_name(function)}: only one parameter can take the body")
-    return arguments
+    try:
+        check_wrapper(function, parameters, filled)
+    except TypeError as error:
+        raise ConfigurationError(f"handler {_name(function)}: its decorator does not take its parameters: {error}") from error
+    return arguments, with_parameters(function, parameters, filled)
+
+
+def _filled_parameters(parameters: list[Parameter], element_type: Callable[[Any], Any]) -> list[Parameter]:
+    """Return the parameters that need an argument. The others keep their defaults."""
+    named = [parameter for parameter in parameters if parameter.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)]
+    filled = [parameter for parameter in named if _needs_argument(parameter, element_type)]
+    optional = [parameter for parameter in named if parameter not in filled and parameter.kind is not Parameter.KEYWORD_ONLY]
+    hints = [element_type(_annotation(parameter)) for parameter in filled]
+    if all(map(_is_context, hints)):  # no parameter takes the body yet
+        bodies = [parameter for parameter in optional if converter(element_type(_annotation(parameter))) is not None]
+        candidates = [parameter for parameter in bodies if not _is_setting(parameter.default)]
+        filled += (candidates or ([] if Message in hints else bodies))[:1]
+    # If nothing else receives the message, the first parameter is meant to, even though it has a default.
+    names = {parameter.name for parameter in filled or optional[:1]}
+    return [parameter for parameter in named if parameter.name in names]
+
+
+def _needs_argument(parameter: Parameter, element_type: Callable[[Any], Any]) -> bool:
+    if parameter.default is Parameter.empty:
+        return True
+    if parameter.kind is Parameter.KEYWORD_ONLY:
+        return False
+    if type(parameter.default).__module__.startswith(INJECTING_FRAMEWORKS):
+        return True
+    hint = _annotation(parameter)
+    if isinstance(hint, Unresolved):
+        return parameter.default is None and CONTEXT_NAME.search(hint.text) is not None
+    if is_orm_session(hint) and parameter.annotation is not hint:  # `Session | None = None` may be the application's own
+        return False
+    return hint is not None and _is_context(element_type(hint))
+
+
+def _is_setting(default: object) -> bool:
+    """Return whether a default is a non-empty string or a number, and therefore no placeholder for a body."""
+    return isinstance(default, Number) or (isinstance(default, str) and default != "")
+
+
+def _is_context(hint: Any) -> bool:
+    return hint in (Message, Delivery, Session, AsyncSession) or _is_transaction(hint)
+
+
+def _annotation(parameter: Parameter) -> Any:
+    """Return a parameter's annotation, or None without one. `Delivery | None` and the like count as `Delivery`."""
+    hint = parameter.annotation
+    members = [member for member in get_args(hint) if member is not NoneType]
+    if get_origin(hint) in (Union, UnionType) and len(members) == 1 and _is_context(members[0]):
+        return members[0]
+    return None if hint is Parameter.empty else hint
+
+
+def _hides_parameters(function: Callable[..., Any], parameters: list[Parameter], element_type: Callable[[Any], Any]) -> bool:
+    """Return whether `function` passes its `*args` on to a function that needs the message."""
+    if not any(parameter.kind is Parameter.VAR_POSITIONAL for parameter in parameters):
+        return False
+    if _encloses_async(function):
+        return True
+    hidden = hidden_function(function)
+    required = [parameter for parameter in parameters_of(hidden) if parameter.default is Parameter.empty] if hidden else []
+    hints = [element_type(_annotation(parameter)) for parameter in required]
+    return any(hint in (Message, Delivery) or converter(hint) is not None for hint in hints)
+
+
+def conversion_problems(function: Callable[..., Any]) -> list[str]:
+    """Describe the field types of a valid handler's body that cannot arrive as they were sent."""
+    problems: list[str] = []
+    for hint in _filled_types(function):
+        converter(_list_element_type(hint) or hint, problems)
+    return [f"handler {_name(function)}: {problem}" for problem in dict.fromkeys(problems)]
+
+
+def _filled_types(function: Callable[..., Any]) -> list[Any]:
+    """Return the annotations of a valid handler's arguments, in order."""
+    parameters = parameters_of(function)
+    takes_lists = any(get_origin(parameter.annotation) is list for parameter in _filled_parameters(parameters, lambda hint: hint))
+    filled = _filled_parameters(parameters, _set_element_type if takes_lists else lambda hint: hint)
+    return [_annotation(parameter) for parameter in filled]
 
 
 def _orm_sessions(function: Callable[..., Any]) -> dict[int, type]:
-    """Return the classes of the handler's SQLAlchemy session parameters, by position."""
-    hints = get_type_hints(_annotated_function(function))
-    if not any(map(is_orm_session, hints.values())):
-        return {}
-    parameters = inspect.signature(function).parameters.values()
-    names = [parameter.name for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD]
-    return {position: hints[name] for position, name in enumerate(names) if is_orm_session(hints.get(name))}
-
-
-def _annotated_function(function: Callable[..., Any]) -> Any:
-    """Return the function that carries the annotations, looking inside a `partial` or a callable object."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    return function if inspect.isroutine(function) else getattr(function, "__call__", function)  # noqa: B004
+    """Return the classes of the handler's SQLAlchemy session parameters, by their position among its arguments."""
+    return {position: hint for position, hint in enumerate(_filled_types(function)) if is_orm_session(hint)}
 
 
 def _name(function: Callable[..., Any]) -> str:
@@ -331,10 +402,17 @@ def _is_transaction(hint: Any) -> bool:
     return hint is HistoryTransaction or is_orm_session(hint)
 
 
-@functools.lru_cache(maxsize=1024)
 def takes_transaction(function: Callable[..., Any]) -> bool:
     """Return whether the handler has a parameter for a `HistoryTransaction` or a SQLAlchemy session (TR-36)."""
-    return HistoryTransaction in get_type_hints(_annotated_function(function)).values() or bool(_orm_sessions(function))
+    try:
+        return _takes_transaction(function)
+    except TypeError:  # the handler is not hashable, as an instance of a dataclass
+        return _takes_transaction.__wrapped__(function)
+
+
+@functools.lru_cache(maxsize=1024)
+def _takes_transaction(function: Callable[..., Any]) -> bool:
+    return any(map(_is_transaction, _filled_types(function)))
 
 
 def transaction_style(function: Callable[..., Any]) -> TransactionStyle:
@@ -346,21 +424,23 @@ def transaction_style(function: Callable[..., Any]) -> TransactionStyle:
 
 def takes_async_session(function: Callable[..., Any]) -> bool:
     """Return whether the handler has an `aio.Session` parameter."""
-    return AsyncSession in get_type_hints(_annotated_function(function)).values()
+    return AsyncSession in _filled_types(function)
 
 
 def takes_blocking_session(function: Callable[..., Any]) -> bool:
     """Return whether the handler has a `Session` parameter, whose calls would block an event loop."""
-    return Session in get_type_hints(_annotated_function(function)).values()
+    return Session in _filled_types(function)
 
 
 def _session_argument(_: Message, delivery: Delivery) -> Session | AsyncSession | None:
     return delivery.handler_session
 
 
-def _plan_argument(
-    hint: Any, annotation: Any, name: str, function: Callable[..., Any], element_type: Callable[[Any], Any]
-) -> Argument:
+def _plan_argument(parameter: Parameter, function: Callable[..., Any], element_type: Callable[[Any], Any]) -> Argument:
+    name, annotation = parameter.name, _annotation(parameter)
+    if isinstance(annotation, Unresolved):
+        raise ConfigurationError(f"handler {_name(function)}: its annotations cannot be resolved: {annotation.reason}")
+    hint = element_type(annotation)
     if hint is Message:
         return _message_argument
     if hint is Delivery:
