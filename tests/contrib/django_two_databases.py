@@ -3,7 +3,7 @@
 import django
 from django.conf import settings
 from django.core.management import call_command
-from django.db import connections, transaction
+from django.db import OperationalError, connections, transaction
 
 from jmsclient import events
 
@@ -24,6 +24,12 @@ with DjangoHistory() as history:
         print(statement.split()[0])
         with history.transaction(None):
             archive.execute(statement)
+    archive.execute("PRAGMA query_only = ON")
+    try:
+        with history.transaction(None):
+            archive.execute("DELETE FROM orders")
+    except OperationalError:
+        print("not an outage")
 for alias in ("default", "archive"):
     print(alias)
     with transaction.atomic(alias):

@@ -136,9 +136,10 @@ def test_project_that_an_older_release_migrated_on_mysql_gets_the_tables(mysql):
     assert execute(mysql, "SHOW TABLES LIKE 'jmsclient%'") == []
 
 
-def test_writes_outside_the_transaction_are_logged_once():
+def test_writes_outside_the_transaction_are_logged_once_and_their_errors_are_no_outage():
     output = run(sys.executable, Path(__file__).with_name("django_two_databases.py"))
-    assert output.splitlines() == ["SELECT", "INSERT", "warned archive", "DELETE", "default", "archive", "warned archive"]
+    in_handlers = ["SELECT", "INSERT", "warned archive", "DELETE", "not an outage"]
+    assert output.splitlines() == [*in_handlers, "default", "archive", "warned archive"]
 
 
 def post_order(port, number):
