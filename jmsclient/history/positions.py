@@ -6,6 +6,7 @@ saves the position and renews the lease, and the entry's token keeps a former co
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.history.commands import Abandon, Claim, Command, Entry, Release, Reply, State
@@ -25,6 +26,7 @@ class PositionLease:
         self.seconds = seconds
         self.holder: str | None = None
         """The consumer that held the lease when `acquire` last failed."""
+        self._is_cautious = False  # whether the history found no position, and has ever lost data
         self._history = history
         self._key: dict[str, Any] = {"trigger": subscription, "id": stored_id(stream), "source": SOURCE}
         self._owner = owner
@@ -38,11 +40,20 @@ class PositionLease:
         if not reply.done:
             self.holder = reply.entry.owner if reply.entry else None
             return None
-        return (reply.entry and reply.entry.reason) or ""
+        stored = (reply.entry and reply.entry.reason) or ""
+        self._is_cautious = reply.cautious and not stored
+        return stored
 
-    def save(self, position: str) -> bool:
-        """Save the position and renew the lease. Return False if another consumer has taken the lease."""
-        return self._run(Release, self._token, to=State.RETRYING, lease=self.seconds, reason=position).done
+    def may_have_lost_position(self, seconds: float) -> bool:
+        """Return whether `acquire` found no position, and the history has lost data within the last `seconds`."""
+        if not self._is_cautious:
+            return False
+        claim = Claim(**self._key, token=self._token, history_ttl=max(seconds, self.seconds), lease=self.seconds, owner=self._owner)
+        return self._history.exchange([claim])[0].cautious
+
+    def save(self, position: str, first: Sequence[Command] = ()) -> bool:
+        """Run the commands `first`, save the position and renew the lease. Return False if another consumer has the lease."""
+        return self._run(Release, self._token, first, to=State.RETRYING, lease=self.seconds, reason=position).done
 
     def release(self, position: str) -> None:
         """Save the position and end the lease, unless another consumer has taken it."""
@@ -60,5 +71,5 @@ class PositionLease:
             return self._run(Release, entry.token).done
         return self._run(Abandon, entry.token, lease=0.0).done
 
-    def _run(self, command: type[Command], token: str, **fields: Any) -> Reply:
-        return self._history.exchange([command(**self._key, token=token, history_ttl=POSITION_TTL, **fields)])[0]
+    def _run(self, command: type[Command], token: str, first: Sequence[Command] = (), **fields: Any) -> Reply:
+        return self._history.exchange([*first, command(**self._key, token=token, history_ttl=POSITION_TTL, **fields)])[-1]

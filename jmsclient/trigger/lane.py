@@ -150,6 +150,7 @@ class Lane:
             unseen=unseen,
             error_destination=receiver.error_destination,
             idle_timeout=options.idle_timeout,
+            before_calls=self._stream.before_calls if self._stream else None,
         )
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
@@ -168,7 +169,7 @@ class Lane:
             self.pipeline.suspend_exhausted("already suspended before a stuck handler was freed")
         self.pipeline.start()
         if self._stream is not None:
-            self._stream.start(self.pipeline.post)
+            self._stream.start()
         if group.begins_suspended_by is None and not group.begins_exhausted:
             self._intake.start()
 

@@ -2,12 +2,14 @@
 
 A stream gives every consumer every message. Only the process that holds the position's lease therefore consumes, and the others
 stand by. Saving the position is the stream's form of acknowledgement: it follows the completion of a message, and if a crash comes
-between the two, the message is delivered again.
+between the two, the message is delivered again. The position also holds the delivery counts, so it is saved before handlers start.
+Rules: TR-58, TR-30.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -17,13 +19,16 @@ from jmsclient.clock import Clock
 from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError, RequestTimeoutError
 from jmsclient.events import emit
+from jmsclient.history.commands import Command
 from jmsclient.history.positions import PositionLease
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, TransportSession
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.history_client import HistoryCommands
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 SAVE_INTERVAL = 0.01
-"""The minimum number of seconds between two writes of the position."""
+"""The minimum number of seconds between a write of the position and the next one in the background."""
 RETRY_INTERVAL = 1.0
 """The maximum number of seconds between attempts to take the lease, or to reach the history."""
 BROKER_TIMEOUT = 5.0
@@ -74,7 +79,7 @@ class IdleReceiver(Receiver):
 class StreamSubscription(Receiver):
     """A receiver that consumes while it holds the lease. While it stands by, it behaves like a receiver during an outage.
 
-    Call `open`, then `start`, and finally `release`. After `start`, only the subscription's thread uses the lease.
+    Call `open`, then `start`, and finally `release`. After `start`, the subscription's thread keeps the lease.
     """
 
     def __init__(
@@ -96,7 +101,9 @@ class StreamSubscription(Receiver):
         self._is_closed = False
         self._is_standing_by = False
         self._is_history_down = False
-        self._post: Callable[[Callable[[], None]], None] = lambda _: None
+        self._commands = HistoryCommands(declaration, worker)
+        self._save_lock = threading.Lock()  # keeps an older position from overwriting a newer one
+        self._saved_at = -math.inf
         self._moved = clock.wakeup()
         self._closing = clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-position", daemon=True)
@@ -118,11 +125,23 @@ class StreamSubscription(Receiver):
         self._step()
         return self
 
-    def start(self, post: Callable[[Callable[[], None]], None]) -> None:
-        """Start saving the position, or waiting for the lease. `post` has the lane's pipeline call a function."""
-        self._post = post
+    def start(self) -> None:
+        """Start saving the position, or waiting for the lease."""
         if not self._is_closed:
             self._thread.start()
+
+    def before_calls(self, calls: Sequence[WorkItem | ResolverCall]) -> None:
+        """Save the position, which counts these deliveries, and keep their entries from expiring. Runs on the pipeline's thread.
+
+        The calls start even if that fails, because their claims keep them from running twice.
+        """
+        position = self._position
+        if position is None or self._is_history_down:
+            return
+        try:
+            self._save(position, [self._commands.renew(call) for call in calls if isinstance(call, WorkItem) and call.claimed])
+        except HistoryUnavailableError as error:
+            self._report_outage(error)
 
     def release(self) -> None:
         """Save the final position and end the lease. Call this after the session has closed. Idempotent."""
@@ -165,13 +184,14 @@ class StreamSubscription(Receiver):
         try:
             self._hold_lease()
         except HistoryUnavailableError as error:
-            if not self._is_history_down:
-                self._emit(
-                    "stream_position_unsaved", f"cannot read or save its position, and keeps trying: {error}", logging.WARNING
-                )
-            self._is_history_down = True
+            self._report_outage(error)
         else:
             self._is_history_down = False
+
+    def _report_outage(self, error: HistoryUnavailableError) -> None:
+        if not self._is_history_down:
+            self._emit("stream_position_unsaved", f"cannot read or save its position, and keeps trying: {error}", logging.WARNING)
+        self._is_history_down = True
 
     def _hold_lease(self) -> None:
         if self._position is None:
@@ -179,32 +199,31 @@ class StreamSubscription(Receiver):
             if stored is None:
                 self._stand_by(f"{self._lease.holder} is consuming", logging.INFO)
                 return
+            if self._lease.may_have_lost_position(self._declaration.history_ttl):
+                text = (
+                    f"finds no position in a history that is new or has lost data, so it starts at offset "
+                    f"{self._spec.destination.offset}; if it has run before, messages may be skipped or run again"
+                )
+                self._emit("stream_position_lost", text, logging.WARNING)
             self._position, self._is_standing_by = ReportedPosition(stored, self._moved.wake), False
             start = "its stored position" if stored else f"offset {self._spec.destination.offset}, because no position is stored"
             self._emit("stream_active", f"starts at {start}", logging.INFO)
         if self._receiver is None:
             spec = replace(self._spec, positions=self._position)
             self._receiver = self._session.open_receiver(spec, self._intake, self._clock.deadline(BROKER_TIMEOUT))
+        elif not self._is_history_down and self._clock.monotonic() - self._saved_at < SAVE_INTERVAL:
+            self._moved.wake()  # the pipeline has just saved the position, so look again later
+            return
         if self._save(self._position):
             self._intake.renewed()  # a new receiver gets demand only once its start is stored
         else:
             self._stand_by("its lease expired and another process has taken over", logging.WARNING)
 
-    def _save(self, position: ReportedPosition) -> bool:
-        history = self._declaration.history
-        if history is None or not self._declaration.same_transaction or not history.has_single_writer():
-            return self._lease.save(position.read())
-        # One handler's transaction after another would keep the only write lock, so the pipeline waits for this write.
-        saved = threading.Event()
-
-        def wait_until_saved() -> None:
-            saved.wait()
-
-        self._post(wait_until_saved)
-        try:
-            return self._lease.save(position.read())
-        finally:
-            saved.set()
+    def _save(self, position: ReportedPosition, first: Sequence[Command] = ()) -> bool:
+        with self._save_lock:
+            is_saved = self._lease.save(position.read(), first)
+        self._saved_at = self._clock.monotonic() if is_saved else -math.inf
+        return is_saved
 
     def _stand_by(self, reason: str, level: int) -> None:
         if not self._is_standing_by:

@@ -177,14 +177,15 @@ def test_stream_redelivers_only_unacknowledged_messages(connection, channel, str
 
 
 @pytest.mark.parametrize("bodies", ["d", "defg"])
-def test_recreated_stream_is_reported(connection, channel, stream, emitted, bodies):
+def test_recreated_stream_is_read_from_its_beginning(connection, channel, stream, emitted, bodies):
     consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
     assert [consumer.receive(20).body for _ in "abc"] == list("abc")
     channel.queue_delete(stream)
     channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
     reconnect(connection._core.transport)
     publish(channel, "", stream, *bodies)
-    wait_until(lambda: any("created again" in text for text in texts(emitted, "stream_position")))
+    assert "".join(consumer.receive(20).body for _ in bodies) == bodies
+    assert ["created again" in text for text in texts(emitted, "stream_position")] == [True]
 
 
 def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tmp_path):

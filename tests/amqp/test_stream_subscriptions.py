@@ -1,5 +1,6 @@
 """Tests that a trigger keeps its position in a RabbitMQ stream, with and without a subscription."""
 
+import json
 import os
 import re
 import secrets
@@ -9,20 +10,22 @@ import sys
 import threading
 import time
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
-from jmsclient import Queue, Retry, TransientError, Worker, connect
+from jmsclient import Queue, Retry, Status, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.contract import HistoryTransaction
-from jmsclient.history.positions import SOURCE
+from jmsclient.history.positions import SOURCE, PositionLease
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.worker.worker import config_of
+from jmsclient_amqp.links import stream_receiver
 from tests.support.amqp.rabbitmq import channel_to, texts
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -43,6 +46,22 @@ def book(body: bytes) -> None:
         raise TransientError("busy")
     time.sleep(0.02)
     os.write(file, b"%s %d\\n" % (body, os.getpid()))
+
+worker.run()
+"""
+DYING_PROGRAM = """
+import os, sqlite3, sys
+from jmsclient import Worker
+from jmsclient.history import HistoryTransaction, SqlHistory
+
+url, source, subscription, path = sys.argv[1:]
+worker = Worker(url, history=SqlHistory(lambda: sqlite3.connect(path)))
+
+@worker.trigger(source, subscription=subscription or None, name="book", max_deliveries=1, lease=1, history_ttl=3600)
+def book(body: bytes, transaction: HistoryTransaction) -> None:
+    os.write(1, body)
+    if body != b"a":
+        os._exit(0)
 
 worker.run()
 """
@@ -238,6 +257,88 @@ def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, strea
         assert trigger.running
     assert runs == {"first": 20}
     assert any(event.name == "not_spread" for event in emitted)
+
+
+def edit_position(history, stream, **fields):
+    """Change the stored position. A value of None removes its field."""
+    lease = PositionLease(history, "billing", Queue(stream).address, owner="test", seconds=TIMEOUT)
+    position = json.loads(lease.acquire()) | fields
+    lease.release(json.dumps({name: value for name, value in position.items() if fields.get(name, "") is not None}))
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-30", "TR-58")
+@pytest.mark.parametrize(("subscription", "downtime"), [("billing", 0), ("billing", 86400), ("", 0)])
+def test_message_that_kills_its_process_reaches_the_delivery_limit(url, stream, tmp_path, subscription, downtime):
+    def run():
+        command = [sys.executable, "-c", DYING_PROGRAM, url, f"{stream}?offset=first", subscription, tmp_path / "shop.db"]
+        return subprocess.run(command, capture_output=True, timeout=4 * TIMEOUT, check=True).stdout
+
+    with connect(url) as connection:
+        connection.create_session().create_producer(stream).send_many([b"a", b"b", b"c"])
+    assert run() == b"ab"
+    database = sqlite3.connect(tmp_path / "shop.db", isolation_level=None)
+    database.execute("UPDATE jmsclient_entries SET expires_at = expires_at - ?", (downtime,))
+    database.close()
+    assert run() == b"c"
+
+
+@pytest.mark.rule("TR-30")
+@pytest.mark.parametrize("answer", [None, Status.NEW, Status.DUPLICATE])
+def test_started_message_whose_entry_has_expired_is_in_doubt(subscriber, send, stream, history, ran, answer):
+    with subscriber():
+        pass
+    send("ab")
+    edit_position(history, stream, unfinished=[[0, 0]], deliveries=[[0, 0, 1]])
+    with subscriber(resolver=answer and (lambda request: answer)):
+        wait_until(lambda: "b" in ran)
+    assert ran == (["a", "b"] if answer is Status.NEW else ["b"])
+    assert [parked.reason for parked in history.in_doubt()] == ([] if answer else ["history_lost"])
+
+
+@pytest.mark.parametrize(("bodies", "stored_by_earlier_release"), [("x", False), ("xyz", False), ("vwxyz", False), ("vwxyz", True)])
+def test_recreated_stream_is_read_from_its_beginning(
+    url, stream, subscriber, send, history, ran, emitted, monkeypatch, bodies, stored_by_earlier_release
+):
+    with subscriber("next"):
+        send("abc")
+        wait_until(lambda: "c" in ran)
+    if stored_by_earlier_release:
+        edit_position(history, stream, last_checksum=None, checksums=None, deliveries=None)
+    with channel_to(url) as channel:
+        channel.queue_delete(stream)
+        channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
+    send(bodies)
+    monkeypatch.setattr(stream_receiver, "_RESUME_TIMEOUT", 0.1)
+    with subscriber("next"):
+        wait_until(lambda: bodies[-1] in ran)
+    assert "".join(ran) == "abc" + bodies
+    assert ["created again" in text for text in texts(emitted, "stream_position")] == [True]
+
+
+def test_position_of_an_earlier_release_resumes(subscriber, send, stream, history, ran, emitted):
+    for bodies in ("ab", "cd"):
+        send(bodies)
+        with subscriber():
+            wait_until(lambda last=bodies[-1]: last in ran)
+        edit_position(history, stream, last_checksum=None, checksums=None, deliveries=None)
+    assert "".join(ran) == "abcd"
+    assert not texts(emitted, "stream_position")
+
+
+@pytest.mark.parametrize("has_lost_data", [False, True])
+def test_missing_position_is_reported_after_a_loss(subscriber, send, history, ran, emitted, monkeypatch, has_lost_data):
+    exchange = history.exchange
+    monkeypatch.setattr(
+        history, "exchange", lambda commands: [replace(each, cautious=has_lost_data) for each in exchange(commands)]
+    )
+    send("a")
+    for body in "bc":
+        with subscriber("next"):
+            send(body)
+            wait_until(lambda body=body: body in ran)
+    assert ran == ["b", "c"]
+    assert ["starts at offset next" in text for text in texts(emitted, "stream_position_lost")] == [True] * has_lost_data
 
 
 def test_start_of_a_segment_is_no_gap(url, stream, subscriber, send, ran, emitted):

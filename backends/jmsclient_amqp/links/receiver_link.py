@@ -146,7 +146,7 @@ class ReceiverLink:
         )
         session = self._session.handle
         if self._product.session_per_receiver:
-            session = self.own_session = self._context.sessions.begin(self._owner)
+            session = self.own_session = self.own_session or self._context.sessions.begin(self._owner)
             session.on_released = self._on_released
         pre_settled = spec.pre_settled or spec.kind == "browse" or self._takes_all
         self.endpoint = session.receiver(name, source, Target(name), pre_settled=pre_settled)

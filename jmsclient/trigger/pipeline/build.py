@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -59,6 +60,8 @@ class MessageSource:
     """The broker's own destination for failed messages."""
     idle_timeout: float
     """Seconds after which an unused buffer is released, or 0 for never (RA-13)."""
+    before_calls: Callable[[Sequence[WorkItem | ResolverCall]], None] | None = None
+    """Called after the hand-over of messages, and before their calls start."""
 
 
 def build_pipeline(
@@ -176,6 +179,7 @@ def build_pipeline(
         claim_batcher=claim_batcher,
         outage=outage,
         ready=ready,
+        before_calls=source.before_calls,
         batch_order=batch_order,
         executor=executor,
         results=results,

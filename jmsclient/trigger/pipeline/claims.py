@@ -64,6 +64,8 @@ class ClaimBatcher:
         self._checks_all = context.history is not None and declaration.non_persistent == "check"
         self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
         """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
+        if declaration.has_stream_subscription:  # a redelivery without an entry is not New (TR-30)
+            self._max_deliveries = min(1, self._max_deliveries)
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         if self._id_from is not None and callable(declaration.id_from):
             self._id_from = declaration.context.isolate(self._id_from)

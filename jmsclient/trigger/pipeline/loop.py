@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from jmsclient.concurrency.standstill import Standstill
@@ -58,6 +58,7 @@ class PipelineParts:
     outage: HistoryOutage
     ready: list[WorkItem | ResolverCall]
     """The calls to start at the end of this iteration."""
+    before_calls: Callable[[Sequence[WorkItem | ResolverCall]], None] | None
     batch_order: BatchOrder | None
     executor: HandlerExecutor
     results: CallResults
@@ -387,6 +388,8 @@ class Pipeline:
         parts.intake.handing_over(
             [item.arrival for item in ready if isinstance(item, WorkItem) and not item.retries and item.parked is None]
         )
+        if parts.before_calls is not None:
+            parts.before_calls(ready)
         if executor.prefers_inline:
             return executor.run_inline(ready, self._loop)
         if not executor.inline:

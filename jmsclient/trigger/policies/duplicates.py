@@ -18,7 +18,7 @@ from jmsclient.errors import (
     TransientError,
     describe_error,
 )
-from jmsclient.history.entries import Reply, State
+from jmsclient.history.entries import Release, Reply, State
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
@@ -110,6 +110,8 @@ class DuplicatePolicy:
                 self._report_decision(item)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(item))
+            if reply.entry is None and self._has_outlived_its_entry(item):
+                return (yield from self._doubt_expired(item))
             # The message may be a requeued member of a dead-lettered join set, and then has to restart the set (TR-70).
             if self.join_spec is not None and reply.entry is not None and (item.parked is None or item.parked.reason == PUT_BACK):
                 item.failed_run = failed_run(item.arrival.content.properties())
@@ -128,6 +130,20 @@ class DuplicatePolicy:
             if item.parked is not None and reply.entry is None:
                 return Redeliver(RELEASE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
+
+    def _has_outlived_its_entry(self, item: WorkItem) -> bool:
+        """Return whether a stream subscription has started a message whose entry has since expired or been lost (TR-30)."""
+        declaration, arrival = self._declaration, item.arrival
+        if not declaration.has_stream_subscription or declaration.in_doubt == "run" or item.resolved:
+            return False
+        return arrival.delivery_count > 1 and arrival.receiver.is_stream
+
+    def _doubt_expired(self, item: WorkItem) -> PolicySteps:
+        """Treat a message whose entry is gone as In Doubt. Undo its claim first, which would look like an abandoned run."""
+        item.claimed, item.renew_at = False, None
+        yield QueryHistory(Release(**self._context.commands.key(item)))
+        has_resolver = self._declaration.resolver is not None
+        return (yield from self._apply_decision(item, AskResolver("history_lost") if has_resolver else InDoubt("history_lost")))
 
     def _claim_again(
         self, item: WorkItem, *, take_over: bool = False, despite_loss: bool = False, decided: bool = False
@@ -226,6 +242,9 @@ class DuplicatePolicy:
         A message beyond the delivery limit is disposed of instead, unless it is a parked copy with a decision to run it (TR-58).
         """
         count = item.arrival.delivery_count
+        is_abandoned = item.entry is not None and item.entry.state is State.PROCESSING
+        if is_abandoned and self._declaration.destination.offset is not None and not self._declaration.has_stream_subscription:
+            count = max(count, item.attempt)  # without a stored position, only the history knows of earlier processes
         if count > self.max_deliveries and item.parked is None and not self._may_be_first_delivery(item):
             self._emit(
                 "delivery_limit", item, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"

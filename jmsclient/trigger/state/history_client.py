@@ -33,6 +33,7 @@ from jmsclient.history.entries import (
     Reply,
     State,
 )
+from jmsclient.history.positions import POSITION_TTL
 from jmsclient.trigger.declaration.joins import SET_SOURCE, JoinSpec
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.work_item import WorkItem
@@ -258,6 +259,8 @@ class HistoryCommands:
         self._trigger = declaration.name
         self._lease = declaration.lease
         self._ttl = declaration.history_ttl
+        # A stream subscription keeps an unfinished entry through any downtime, so that a missing entry means an expired completion.
+        self._unfinished_ttl = POSITION_TTL if declaration.has_stream_subscription else self._ttl
         self._worker = worker
         self._outbox = declaration.outbox
         self._same_transaction = declaration.same_transaction
@@ -295,11 +298,11 @@ class HistoryCommands:
 
     def release(self, item: WorkItem, to: State, lease: float, reason: str | None = None) -> Release:
         """Return the command that moves a claimed entry to the state `to`, keeping a lease of `lease` seconds."""
-        return Release(**self.key(item), history_ttl=self._ttl, to=to, lease=lease, reason=reason or to.value)
+        return Release(**self.key(item), history_ttl=self._unfinished_ttl, to=to, lease=lease, reason=reason or to.value)
 
     def renew(self, item: WorkItem) -> Renew:
         """Return the command that renews the message's lease."""
-        return Renew(**self.key(item), history_ttl=self._ttl, lease=self._lease)
+        return Renew(**self.key(item), history_ttl=self._unfinished_ttl, lease=self._lease)
 
     def abandon(self, item: WorkItem, entry: Entry) -> Abandon:
         """Return the command that shortens the lease of an entry whose owner has died."""

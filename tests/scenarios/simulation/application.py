@@ -12,6 +12,7 @@ from tests.scenarios.simulation.handler import OUTPUTS, Handler
 from tests.scenarios.simulation.middleware import middleware_of
 from tests.scenarios.simulation.orders import Order, order_in
 from tests.scenarios.simulation.settings import FEATURES, draw_settings
+from tests.scenarios.simulation.stream import EVENTS
 from tests.scenarios.simulation.world import World
 
 TRIGGER = "book"
@@ -25,7 +26,7 @@ class Application:
         self.orders: dict[str, Order] = {}
         self.sources = {"queue": [ORDERS], "topic": [Topic("news")]}.get(config.source, [ORDERS, PAYMENTS])
         if config.subscription:
-            self.sources = [Topic("news"), *self.sources[1:]]
+            self.sources = [EVENTS if config.stream else Topic("news"), *self.sources[1:]]
         self.outputs = OUTPUTS[: config.outputs]
         self.dead_letters = Queue(config.error_destination) if config.error_destination else DEAD_LETTERS
         self._handler = Handler(world, config, self.orders)

@@ -33,6 +33,7 @@ from jmsclient_embedded.transport import EmbeddedTransport
 from tests.scenarios.simulation.handler import OVERSIZED
 from tests.scenarios.simulation.network import Link, UnansweredError
 from tests.scenarios.simulation.scheduler import Process
+from tests.scenarios.simulation.stream import SimulatedStreamReceiver, Stream
 from tests.scenarios.simulation.world import World
 from tests.support.embedded import invariants
 
@@ -57,6 +58,7 @@ class SimulatedBroker(contract.Backend):
         """The number of each order's deliveries that reached a worker and were not released to other consumers."""
         self.full_until = 0.0
         """The time until which a queue accepts only the first message of each batch that a worker sends."""
+        self.stream = Stream()
         self._world = world
         self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
         transport = self._accept()
@@ -79,7 +81,10 @@ class SimulatedBroker(contract.Backend):
         self._session.open_receiver(spec, SimpleNamespace(), None).close(None)
 
     def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
-        self._session.open_sender(destination, None).send(contents, room_deadline=None, confirm_timeout=None)
+        if destination.offset is not None:
+            self.stream.append(contents)
+        else:
+            self._session.open_sender(destination, None).send(contents, room_deadline=None, confirm_timeout=None)
 
     def waiting(self, queue: Queue) -> list[Content]:
         broker = self._broker
@@ -134,7 +139,10 @@ class SimulatedSession(contract.TransportSession):
             raise IllegalStateError("this session is closed")
         return self._link.request(operation, call, deadline, *details)
 
-    def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> SimulatedReceiver:
+    def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> contract.Receiver:
+        if spec.destination.offset is not None:
+            self.request("open receiver", lambda: None, deadline)
+            return SimulatedStreamReceiver(self.broker.stream, self._link, spec, sink, self.broker.deliveries)
         return self.request("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._remote, spec, sink), deadline)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> SimulatedSender:

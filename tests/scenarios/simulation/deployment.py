@@ -38,7 +38,7 @@ class Deployment:
         self.history = HistoryServer(world)
         self.broker = SimulatedBroker(world, capabilities, 8 if application.config.in_doubt == "redeliver" else -1)
         register(SCHEME, self.broker)
-        if application.config.subscription:
+        if application.config.subscription and not application.config.stream:
             self.broker.subscribe(application.sources[0], application.config.subscription, application.config.selector)
         self.dead_letter_queues = list(dict.fromkeys((application.dead_letters, DEAD_LETTERS)))
         for queue in (ORDERS, PAYMENTS, *OUTPUTS, *self.dead_letter_queues):
@@ -96,7 +96,7 @@ class Deployment:
         for queue in self.dead_letter_queues:
             for letter in self.broker.waiting(queue):
                 order, properties = self.application.orders[letter.body()], letter.properties()
-                is_from_topic = properties["source"] == "news"
+                is_from_topic = properties["source"] in ("news", "events")
                 if is_from_topic and not self._park_for_trigger(letter):
                     continue
                 order.sent += 1
@@ -117,6 +117,8 @@ class Deployment:
         """Describe the work that the workers have not finished."""
         remaining = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
         remaining = remaining or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
+        if self.application.config.stream:
+            remaining = remaining or self.broker.stream.unconsumed(self.history.store, self.application.config.subscription)
         outbox = self.history.store.outbox
         remaining = remaining or [f"the outbox has {entry}" for entry in outbox.backlog_with_delayed(TRIGGER, 0.0)]
         return remaining or [f"{name} is decided and not done" for name in self.history.decided]

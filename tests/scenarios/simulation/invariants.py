@@ -126,8 +126,16 @@ class FinalState:
         return (
             ((config.in_doubt == "run" or config.abandoned == "retry") and self.may_be_in_doubt(order))
             or (config.history_unavailable == "run" and bool(self.faults & DELAY_FAULTS))
-            or max(max(run.started, run.committed_at) for run in order.runs) - order.runs[0].started > config.history_ttl - 1
+            or (self.outlived_its_entry(order) and not self.position_remembers(order))
         )
+
+    def outlived_its_entry(self, order: Order) -> bool:
+        last = max(max(run.started, run.committed_at) for run in order.runs)
+        return last - order.runs[0].started > self.config.history_ttl - 1
+
+    def position_remembers(self, order: Order) -> bool:
+        """Return whether the order is in a stream once, and the subscription could always save its position (TR-30)."""
+        return self.config.stream and order.sent == 1 and not self.faults & LEASE_EXPIRY_FAULTS
 
 
 def _first_copies(messages: list) -> list:
@@ -149,10 +157,10 @@ def nothing_is_lost(state: FinalState) -> Iterator[str]:
 def no_unpermitted_second_run(state: FinalState) -> Iterator[str]:
     """Check that no order takes effect twice without permission (TR-36 to TR-39).
 
-    An erased history cannot recognise a sender's second copy or the other member of an XOR join (TR-53).
+    An erased history cannot recognise a sender's second copy or the other member of an XOR join, and rereads a stream (TR-53).
     """
     for order in state.orders:
-        several = state.copies(order) > 1 or state.config.source == "xor"
+        several = state.copies(order) > 1 or state.config.source == "xor" or state.config.stream
         undetectable = state.deployment.history.losses * several if state.is_checked(order) else state.copies(order) - 1
         if len(runs := state.effective_runs(order)) > 1 + order.permits + undetectable and not state.may_run_again(order):
             yield f"{', '.join(runs)} took effect, and a further run was permitted {order.permits} times"

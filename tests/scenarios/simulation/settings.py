@@ -30,6 +30,7 @@ COMMON = {
 FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "source": (0.25, "queue", ("topic", "or", "and", "xor")),
     "subscription": (0.15, None, ("billing",)),
+    "stream": (0.08, False, (True,)),
     "adopt": (0.3, None, ("shared",)),
     "expires": (0.3, 86400.0, (5.0,)),
     "selector": (0.1, None, ("customer IS NOT NULL",)),
@@ -108,6 +109,9 @@ def draw_settings(world: World) -> SimpleNamespace:
 
 
 def _fit_source(config: SimpleNamespace) -> None:
+    if config.stream:
+        config.source, config.subscription, config.adopt, config.selector = "queue", "billing", None, None
+        config.transacted, config.history, config.non_persistent = False, True, "check"
     if config.subscription and config.source == "topic":
         config.source = "queue"  # with a subscription the first source is a topic, which must behave like a queue
     config.adopt = config.subscription and config.adopt
