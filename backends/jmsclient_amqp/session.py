@@ -27,6 +27,7 @@ from jmsclient_amqp.connection.errors import session_ended
 from jmsclient_amqp.engine.session import Session
 from jmsclient_amqp.links.locked_receiver import LockedReceiver
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError
+from jmsclient_amqp.links.rabbitmq.quorum_receiver import QuorumReceiver
 from jmsclient_amqp.links.receiver import AmqpReceiver
 from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
 from jmsclient_amqp.links.releasing_receiver import ReleasingReceiver
@@ -47,6 +48,9 @@ class SessionOwner(Protocol):
 
     def forget(self, session: AmqpSession) -> None:
         """Stop passing events to a session that has ended. Runs on the I/O thread."""
+
+    def check_sender(self, destination: Destination, deadline: float | None) -> None:
+        """Raise NotAQueueError if the broker would confirm and discard every message for this queue."""
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         """Create a destination that lives as long as the connection."""
@@ -92,6 +96,8 @@ class AmqpSession(TransportSession):
             receiver = StreamReceiver(self._context, self, spec, sink, source)
         elif outcome != ACCEPTED:
             receiver = ReleasingReceiver(self._context, self, spec, sink, outcome)
+        elif self._product.returns_uncounted and source is not None and source.type == "quorum":
+            receiver = QuorumReceiver(self._context, self, spec, sink)
         elif self._product.keeps_returned and (spec.kind == "topic" or (spec.kind == "durable" and self.transaction is None)):
             receiver = RedeliveringReceiver(self._context, self, spec, sink)
         else:
@@ -125,6 +131,11 @@ class AmqpSession(TransportSession):
         self.check_open()
         sender = AmqpSender(self._context, self, destination)
         sender.open(deadline)
+        try:
+            self._transport.check_sender(destination, deadline)
+        except JmsClientError:
+            sender.close(deadline)
+            raise
         return sender
 
     def check_open(self) -> None:

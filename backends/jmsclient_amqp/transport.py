@@ -285,6 +285,10 @@ class AmqpTransport(Transport):
         self._loop.call(self._begin, deadline, "opening a session", session)
         return session
 
+    def check_sender(self, destination: Destination, deadline: float | None) -> None:
+        """Raise NotAQueueError if the broker would confirm and discard every message for this queue."""
+        self._queue_check.check_sender(destination, deadline)
+
     def check_queue(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
         return self._queue_check(super().check_queue(destination, messages, deadline), messages, deadline)
 

@@ -14,6 +14,7 @@ from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.message import PlainContent
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
+from jmsclient.transport.replies import dropping_late_replies
 
 MAX_BATCH_SECONDS = 1.0
 """The seconds after which a batch starts no further send, so that the batch ends within its lease."""
@@ -65,7 +66,10 @@ class BatchSender:
         contents: list[PlainContent] = []
         try:
             target, free_by = parse_destination(destination), self._clock.deadline(CAPACITY_TIMEOUT)
-            with self._sessions.borrow(self, target, free_by, open_timeout=REQUEST_TIMEOUT) as session:
+            with (
+                dropping_late_replies(target),
+                self._sessions.borrow(self, target, free_by, open_timeout=REQUEST_TIMEOUT) as session,
+            ):
                 sender, now = session.senders.sender(target, REQUEST_TIMEOUT), self._clock.wall()
                 contents = [from_record(envelope, now) for _, _, envelope in rows]
                 if session.connection.capabilities.assigns_message_ids:

@@ -81,6 +81,8 @@ class Capabilities:
     """The name of a property that the broker sets on each message that it moves. Only selectors can read this property."""
     reply_rule: ReplyRule = "jms"
     """The convention by which the provider's requesters recognize their replies. It is the default `rule` of `Delivery.reply`."""
+    marks_replies: bool = False
+    """The backend needs to know that a send is a reply, and reads that from the destination."""
     refusal_ends_send: bool = True
     """Whether a send stops at the first refused message.
 

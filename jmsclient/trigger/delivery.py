@@ -33,6 +33,8 @@ class PendingMessage:
     priority: int | None
     time_to_live: float | None
     delivery_delay: float | None
+    is_reply: bool = False
+    """Whether `Delivery.reply` has chosen the destination."""
 
 
 HANDLER_RETURNED = (
@@ -52,6 +54,7 @@ class Delivery:
     __slots__ = (
         "_pending",
         "_reply_rule",
+        "_reply_to",
         "_returned",
         "after_commit",
         "attempt",
@@ -111,6 +114,7 @@ class Delivery:
         """
         self._returned = False
         self._reply_rule = reply_rule
+        self._reply_to: Destination | None = None
 
     @classmethod
     def of(
@@ -267,6 +271,7 @@ class Delivery:
             priority=priority,
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
+            is_reply=target is self._reply_to,
         )
         if late_sender is not None:
             late_sender(pending)
@@ -277,6 +282,8 @@ class Delivery:
 
     def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> None:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
+
+        A reply declares no queue. If the requester's temporary queue has gone, the reply is logged and dropped.
 
         Args:
             body: A body or a `Message`.
@@ -289,8 +296,8 @@ class Delivery:
             InvalidDestinationError: The message has no `reply_to`, or one that is not a plain queue or topic.
             JmsClientError: As for `send`.
         """
-        destination, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
-        self.send(destination, body, **arguments)
+        self._reply_to, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
+        self.send(self._reply_to, body, **arguments)
 
     def _late_sender(self) -> Callable[[PendingMessage], None]:
         """Return the function that accepts a commit callback's sends. Raises IllegalStateError outside a commit callback."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -28,7 +28,9 @@ from jmsclient_amqp.session import AmqpSession
 if TYPE_CHECKING:
     from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
-_NO_ANYCAST_QUEUE_ERRORS: Final = ("amqp:not-found", "not configured for queue", "Incorrect Routing Type")
+_TOPIC_ERRORS: Final = ("not configured for queue", "Incorrect Routing Type")
+_NO_ANYCAST_QUEUE_ERRORS: Final = ("amqp:not-found", *_TOPIC_ERRORS)
+_MAX_CHECKED_QUEUES: Final = 1024
 _DISCARD_UNROUTABLE: Final = "DISCARD_UNROUTABLE"
 """The target capability with which Broker-J marks an exchange that drops unroutable messages."""
 
@@ -40,6 +42,7 @@ class QueueCheck:
         self._context = context
         self._open_session = open_session
         self._can_list_queues = True
+        self._checked_queues: set[str] = set()
 
     def __call__(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
         product = self._context.product
@@ -51,6 +54,27 @@ class QueueCheck:
         if product.queue_check is not None:
             self._attach(destination, deadline)
         return destination
+
+    def check_sender(self, destination: Destination, deadline: float | None) -> None:
+        """Raise NotAQueueError if Artemis has only a topic with this queue's name. Each queue that passes is checked once."""
+        if self._context.product.queue_check != "browse" or not isinstance(destination, Queue):
+            return
+        if destination.name in self._checked_queues or self._context.product.is_temporary(destination):
+            return
+        session = self._open_session(transacted=False, deadline=deadline)
+        try:
+            refusal = _browser_refusal(session, destination, deadline)
+        finally:
+            with suppress(JmsClientError):
+                session.close(deadline)
+        if any(text in refusal for text in _TOPIC_ERRORS):
+            raise NotAQueueError(
+                f"{display_name(destination)} is not a queue but a topic, so Artemis would discard the message; "
+                f"send to topic:///{destination.name}, or give the queue another name"
+            )
+        if len(self._checked_queues) >= _MAX_CHECKED_QUEUES:
+            self._checked_queues.clear()
+        self._checked_queues.add(destination.name)
 
     @cached_property
     def _control(self) -> ArtemisControl:
@@ -76,7 +100,9 @@ class QueueCheck:
             if isinstance(target, Target) and _DISCARD_UNROUTABLE in [str(capability) for capability in target.capabilities]:
                 raise NotAQueueError.of(destination)
             if self._context.product.queue_check == "browse":
-                _attach_browser(session, destination, deadline)
+                refusal = _browser_refusal(session, destination, deadline)
+                if any(text in refusal for text in _NO_ANYCAST_QUEUE_ERRORS):
+                    raise NotAQueueError.of(destination)
         finally:
             with suppress(JmsClientError):
                 session.close(deadline)
@@ -96,16 +122,17 @@ def _check_name(product: ProductProfile, destination: Destination) -> None:
         raise NotAQueueError.of(destination)
 
 
-def _attach_browser(session: AmqpSession, destination: Destination, deadline: float | None) -> None:
+def _browser_refusal(session: AmqpSession, destination: Destination, deadline: float | None) -> str:
+    """Attach a browser. Return the reason why the broker refuses the address, or an empty string."""
     # Use only the address part, because a fully qualified name would also attach to a multicast queue.
     address = Queue(destination.name.partition("::")[0] or destination.name)
     try:
         session.open_receiver(ReceiverSpec(destination=address, kind="browse"), _IdleSink(), deadline)
     except (InvalidDestinationError, IllegalStateError) as error:
-        if any(text in str(error) for text in _NO_ANYCAST_QUEUE_ERRORS):
-            raise NotAQueueError.of(destination) from error
+        return str(error)
     except ConfigurationError:
         pass  # The user lacks the permission to browse, so skip the check and rely on the broker's confirmation of the send.
+    return ""
 
 
 class _IdleSink:

@@ -178,6 +178,11 @@ class AmqpContent(Content):
         except MessageFormatError:  # Every event about the message reads the id, so an invalid id must not raise.
             return None
 
+    @property
+    def is_first_acquirer(self) -> bool:
+        """Whether the broker states that no other link has had the message."""
+        return bool(self._header.first_acquirer)
+
     def encoded(self) -> bytes:
         return self._raw
 

@@ -57,6 +57,8 @@ class AmqpContext:
 
         The I/O thread changes this dictionary, so other threads must copy it before they read it.
         """
+        self.reply_queues: set[str] = set()
+        """The reply addresses that this connection has declared as a requester."""
         self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
         self.link_names = LinkNames(has_client_id=has_client_id)
         self._pending: set[SignalSafeFuture[Any]] = set()

@@ -62,7 +62,7 @@ class AmqpReceiver(Receiver):
     """A receiver, created by `AmqpSession.open_receiver`.
 
     `open` and the methods of `Receiver` are thread-safe. All other methods run on the I/O thread. Subclasses for particular brokers
-    and destinations override `_request`, `_deliver`, `_settle`, `_apply`, `_recycle`, `_detach` and `_return_held`.
+    and destinations override methods such as `_request`, `_deliver`, `_settle`, `_apply`, `_recycle` and `_detach`.
     """
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink) -> None:
@@ -289,7 +289,7 @@ class AmqpReceiver(Receiver):
                     held[number] = arrival
                 add(arrival)
         if self._closed:
-            self._settle([arrival for arrival in batch if not arrival.settled], RELEASE)
+            self._release_late(batch)
         elif batch:
             if self._takes_all and not self._has_warned_of_persistent:
                 self._warn_if_persistent(batch)
@@ -297,6 +297,10 @@ class AmqpReceiver(Receiver):
 
     def _deliver(self, batch: list[Arrival]) -> None:
         self._sink.delivered(batch)
+
+    def _release_late(self, batch: list[Arrival]) -> None:
+        """Release the messages that have arrived after the receiver was closed."""
+        self._settle([arrival for arrival in batch if not arrival.settled], RELEASE)
 
     def _warn_if_persistent(self, batch: list[Arrival]) -> None:
         """Log a warning, once, if a persistent message arrives from a destination that is declared non-persistent."""

@@ -28,6 +28,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Begun, Receipt, Sender
+from jmsclient.transport.replies import TemporaryQueueGoneError, is_reply_queue
 from jmsclient_amqp.codec.encoding import encode_all
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import is_type_mismatch, limit_reached, link_lost, link_refused
@@ -36,6 +37,7 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.sending import OutcomeRun, SendingLink
 from jmsclient_amqp.links.batch import SendBatch, SentRun, send_error
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError
+from jmsclient_amqp.links.rabbitmq.reply_queues import declare_reply_queues, undeclared_reply_queues
 from jmsclient_amqp.links.termini import sender_source, target_of
 
 MAX_WRITE_BYTES = 1 << 18
@@ -52,6 +54,8 @@ MAX_IDLE_LINKS = 128
 
 Each routing key needs its own link, and RabbitMQ allows 256 links per session by default.
 """
+DECLARE_TIMEOUT = 30.0
+"""Seconds for which `begin` waits for the declaration of a reply queue."""
 ALARM_INTERVAL = 0.1
 """Seconds between checks whether a resource alarm has cleared."""
 
@@ -88,6 +92,19 @@ class AmqpSender(Sender):
 
     def open(self, deadline: float | None) -> None:
         """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_sender`."""
+        try:
+            self._open(deadline)
+        except InvalidDestinationError as error:
+            self._check_temporary(error)
+            raise
+
+    def _check_temporary(self, refusal: BaseException | None) -> None:
+        """Raise TemporaryQueueGoneError if the broker has refused a reply because it does not know the temporary queue."""
+        queue = self._destination
+        if isinstance(refusal, InvalidDestinationError) and is_reply_queue(queue) and self._context.product.is_temporary(queue):
+            raise TemporaryQueueGoneError(f"the temporary queue {display_name(queue)} has gone") from refusal
+
+    def _open(self, deadline: float | None) -> None:
         blocked_error = None
         if self._context.queues is not None:
             try:
@@ -165,7 +182,10 @@ class AmqpSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        return (yield from self._send(self._encode_batch(messages), room_deadline, confirm_timeout))
+        batch = self._encode_batch(messages)
+        if self._context.queues is not None and (addresses := undeclared_reply_queues(self._context, messages)):
+            yield from as_steps(declare_reply_queues, self._context, addresses, self._clock.deadline(confirm_timeout))
+        return (yield from self._send(batch, room_deadline, confirm_timeout))
 
     def forward(
         self, ids: Sequence[str], messages: Sequence[bytes], *, room_deadline: float | None, confirm_timeout: float | None
@@ -188,6 +208,8 @@ class AmqpSender(Sender):
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
         batch = self._encode_batch(messages)
         batch.pipelined = True
+        if self._context.queues is not None and (addresses := undeclared_reply_queues(self._context, messages)):
+            declare_reply_queues(self._context, addresses, self._clock.deadline(DECLARE_TIMEOUT))
         self._submit(batch)
         return PipelinedBatch(self, batch)
 
@@ -250,7 +272,9 @@ class AmqpSender(Sender):
             return batch.receipts or [Receipt(message_id) for message_id in batch.ids]
         batch.blocked = batch.blocked or self._in_alarm
         exchange = self._address_format.exchange(self._destination) is not None
-        raise send_error(batch, self._destination.address, confirm_timeout, exchange=exchange)
+        error = send_error(batch, self._destination.address, confirm_timeout, exchange=exchange)
+        self._check_temporary(error.__cause__)
+        raise error
 
     @property
     def _in_alarm(self) -> bool:

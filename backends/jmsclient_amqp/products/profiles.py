@@ -10,6 +10,7 @@ import re
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
+from jmsclient.destination import Destination
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer
@@ -24,6 +25,7 @@ _COMMON_CAPABILITIES: Final = Capabilities(
     drain="yes",
     hidden_moves=True,
     refusal_ends_send=False,
+    marks_replies=True,
 )
 
 
@@ -51,6 +53,8 @@ class ProductProfile:
     """
     first_acquirer: bool = False
     """Whether the broker marks redeliveries with the first-acquirer flag instead of a delivery count."""
+    returns_uncounted: bool = False
+    """Whether a quorum queue may redeliver a message that has run, without incrementing its delivery count."""
     counts: bool = True
     """Whether the delivery count in the message header is reliable."""
     confirms_link_close: bool = True
@@ -73,6 +77,8 @@ class ProductProfile:
     """Whether the terminus must be marked durable for the queue to survive a broker restart."""
     temporary_destinations: bool = True
     """Whether the broker can create temporary destinations."""
+    temporary_names: str | None = None
+    """A regular expression for the start of a temporary queue's name."""
     lookup_names_queue: bool = False
     """Whether the broker answers the lookup of a durable subscription with the name of its queue, instead of its topic.
 
@@ -113,6 +119,10 @@ class ProductProfile:
     If so, the client grants more credit only after all requested messages have arrived.
     """
 
+    def is_temporary(self, queue: Destination) -> bool:
+        """Return whether a queue has a name like those of the broker's temporary queues."""
+        return self.temporary_names is not None and re.match(self.temporary_names, queue.name) is not None
+
 
 ARTEMIS: Final = ProductProfile(
     provider="artemis",
@@ -136,6 +146,7 @@ ARTEMIS: Final = ProductProfile(
     requeues_asynchronously=True,
     queue_check="browse",
     lookup_names_queue=True,
+    temporary_names=r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$",
 )
 BROKER_J: Final = ProductProfile(
     provider="broker-j",
@@ -155,6 +166,7 @@ BROKER_J: Final = ProductProfile(
         administration=True,
     ),
     counts_down=True,
+    temporary_names="TempQueue",
     queue_check="attach",
     drain_flushes_presettled=True,
 )
@@ -181,6 +193,7 @@ CLASSIC: Final = ProductProfile(
     counts=False,
     delays_if_offered=True,
     keeps_returned=True,
+    temporary_names="temp-queue://",
 )
 RABBITMQ_3: Final = ProductProfile(
     provider="rabbitmq",
@@ -233,6 +246,7 @@ RABBITMQ_4: Final = ProductProfile(
     refuses_by_ending_session=True,
     needs_queue_declaration=True,
     releases_unheard=True,
+    temporary_names=r"jmsclient\.temporary\.|amq\.gen-|amq\.rabbitmq\.reply-to\.",
     no_local=False,
 )
 GENERIC: Final = ProductProfile(
@@ -297,9 +311,13 @@ def select_profile(peer: Peer, override: str | None, offered: frozenset[str] = f
 
 
 def _for_version(product: ProductProfile, version: str) -> ProductProfile:
-    """Return the profile adjusted to the broker's version. Since version 4.3, RabbitMQ applies its consumer timeout to AMQP 1.0."""
+    """Return the profile adjusted to the broker's version.
+
+    Since version 4.3, RabbitMQ applies its consumer timeout to AMQP 1.0, and counts neither that nor a lost node as a delivery.
+    """
     if product is RABBITMQ_4 and [int(part) for part in re.findall(r"\d{1,6}", version)[:2]] >= [4, 3]:
-        return replace(product, capabilities=replace(product.capabilities, hold_limit=1800.0))
+        capabilities = replace(product.capabilities, hold_limit=1800.0, count_after_loss="unspecified")
+        return replace(product, capabilities=capabilities, returns_uncounted=True)
     return product
 
 

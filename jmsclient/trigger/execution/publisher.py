@@ -25,6 +25,7 @@ from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Sender
+from jmsclient.transport.replies import dropping_late_replies, reply_destination
 from jmsclient.trigger.delivery import PendingMessage
 from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
@@ -56,7 +57,7 @@ class Publisher:
         owns_resources: bool,
     ) -> None:
         self._settings = settings
-        self.queue = SendQueue(trigger, clock, resources, self._check_limits, self._send, self._mode)
+        self.queue = SendQueue(trigger, clock, resources, self._check_limits, self._send_for_handlers, self._mode)
         self.watch = SendWatch(trigger, clock)
         self._ordered = ordered or singly
         self._singly = singly
@@ -69,6 +70,8 @@ class Publisher:
     def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
         """Copy a handler's message and give it an id and headers. Raises MessageFormatError."""
         destination = self._settings.resolve(pending.destination)
+        if pending.is_reply:
+            destination = reply_destination(destination, self._transport.capabilities)
         content = build_content(
             pending.message,
             destination=destination,
@@ -233,6 +236,12 @@ class Publisher:
                     break
         return refused
 
+    def _send_for_handlers(
+        self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool
+    ) -> None:
+        with dropping_late_replies(destination):
+            self._send(destination, contents, deadline, atomic)
+
     def _send(
         self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
     ) -> None:
@@ -256,7 +265,8 @@ def _unsendable(sender: Sender, part: PublicationPart) -> dict[str, JmsClientErr
 
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:
     try:
-        senders.send(destination, contents)
+        with dropping_late_replies(destination):
+            senders.send(destination, contents)
     except JmsClientError as error:
         if is_outage(error):
             raise TransactionRolledBackError(f"to {display_name(destination)}: {error}") from error

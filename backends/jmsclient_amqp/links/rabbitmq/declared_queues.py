@@ -20,6 +20,7 @@ from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.replies import is_reply_queue
 from jmsclient.transport.subscriptions import definition_changed
 from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
 from jmsclient_amqp.connection.errors import link_refused, queue_unavailable
@@ -65,11 +66,18 @@ class DeclaredQueues:
     def declare_for_sender(self, destination: Destination, deadline: float | None) -> bool:
         """Declare the queue of a sender if it is missing. Topics and exchanges need no declaration.
 
+        A missing reply queue or temporary queue belongs to a requester, so it raises InvalidDestinationError instead.
+
         Return whether the queue's arguments make it refuse messages when it is full. Clients cannot see a policy's limit.
         """
         if isinstance(destination, Topic) or self._context.product.address_format.exchange(destination):
             return False
-        arguments = self._ensure_queue(self._queue_name(destination), deadline).get("arguments", {})
+        name = self._queue_name(destination)
+        may_declare = not is_reply_queue(destination) and not self._context.product.is_temporary(Queue(name))
+        queue = self._ensure_queue(name, deadline) if may_declare else self.get_queue(name, deadline)
+        if queue is None:
+            raise InvalidDestinationError(f"there is no queue {name!r}, and a reply declares none; the requester must declare it")
+        arguments = queue.get("arguments", {})
         has_limit = "x-max-length" in arguments or "x-max-length-bytes" in arguments
         return has_limit and arguments.get("x-overflow") != "drop-head"
 

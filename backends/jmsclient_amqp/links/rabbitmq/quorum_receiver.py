@@ -1,0 +1,82 @@
+"""A receiver for the quorum queues of RabbitMQ 4.3, which return some messages without counting the delivery.
+
+After a consumer timeout or the loss of a node, only the first-acquirer flag shows that a message may have run. A released message
+looks the same, so the process remembers the first deliveries that it has released. Rules: IF-11.
+"""
+
+from __future__ import annotations
+
+import threading
+from hashlib import blake2b
+from typing import Any, Final, cast
+
+from jmsclient.transport.contract import Arrival
+from jmsclient_amqp.codec.checksums import bare_message
+from jmsclient_amqp.codec.content import AmqpContent
+from jmsclient_amqp.engine.delivery_states import RELEASED, DeliveryState
+from jmsclient_amqp.links.receiver import AmqpReceiver
+
+MAX_REMEMBERED: Final = 100_000
+
+
+class ReleasedMessages:
+    """Counts released messages by key, and forgets the oldest beyond `MAX_REMEMBERED`. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._counts: dict[bytes, int] = {}
+
+    def add(self, key: bytes) -> None:
+        with self._lock:
+            self._counts[key] = self._counts.pop(key, 0) + 1
+            if len(self._counts) > MAX_REMEMBERED:
+                del self._counts[next(iter(self._counts))]
+
+    def take(self, key: bytes) -> bool:
+        """Forget one release of a message. Return whether there was one."""
+        with self._lock:
+            count = self._counts.pop(key, 0)
+            if count > 1:
+                self._counts[key] = count - 1
+        return count > 0
+
+
+_released: Final = ReleasedMessages()  # shared, because a message may return to another receiver or connection of the worker
+
+
+class QuorumReceiver(AmqpReceiver):
+    """A receiver that gives an uncounted redelivery the derived count 2, unless this process has released it."""
+
+    _timed_out = range(0)  # the numbers of the deliveries that are being settled after a consumer timeout
+
+    def _deliver(self, batch: list[Arrival]) -> None:
+        self._derive_counts(batch)
+        super()._deliver(batch)
+
+    def _release_late(self, batch: list[Arrival]) -> None:
+        self._derive_counts(batch)
+        super()._release_late(batch)
+
+    def _derive_counts(self, batch: list[Arrival]) -> None:
+        for arrival in batch:
+            is_uncounted = arrival.delivery_count == 1 and not cast("AmqpContent", arrival.content).is_first_acquirer
+            if is_uncounted and not _released.take(self._key(arrival)):
+                arrival.delivery_count, arrival.count_derived = 2, True
+
+    def _on_released_by_broker(self, numbers: range, _: Any) -> None:
+        self._timed_out = numbers
+        super()._on_released_by_broker(numbers, _)
+        self._timed_out = range(0)
+
+    def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
+        if state.code == RELEASED:
+            for arrival in arrivals:
+                may_have_run = arrival.delivery_count > 1 or (arrival.handed_over and arrival.tag in self._timed_out)
+                if arrival.tag in self._held and not may_have_run:
+                    _released.add(self._key(arrival))
+        super()._apply(arrivals, state)
+
+    def _key(self, arrival: Arrival) -> bytes:
+        digest = blake2b(self.link.address.encode(), digest_size=16)
+        digest.update(bare_message(cast("AmqpContent", arrival.content)))
+        return digest.digest()

@@ -1,0 +1,51 @@
+"""Keeps a reply from creating its queue, and drops a reply whose requester has gone.
+
+Any sender can write a reply address, so a backend that declares missing queues must be able to tell a reply from another send. The
+mark is a property of the destination, which an outbox or a parked message therefore stores. Rules: TR-78.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Final
+
+from jmsclient.destination import Destination, Queue, display_name
+from jmsclient.errors import InvalidDestinationError, JmsClientError
+from jmsclient.events import emit
+from jmsclient.transport.capabilities import Capabilities
+
+_MARK: Final = ("reply", "yes")
+_EMBEDDED_TEMPORARY_PREFIX: Final = "jmsclient-temporary-"
+"""Marks the embedded broker's temporary queues. Its attach protocol cannot carry TemporaryQueueGoneError to earlier releases."""
+
+
+class TemporaryQueueGoneError(InvalidDestinationError):
+    """A temporary queue was deleted, or its connection has ended."""
+
+
+def reply_destination(destination: Destination, capabilities: Capabilities) -> Destination:
+    """Return the destination to which a reply is sent, with the mark if the backend reads it."""
+    if not capabilities.marks_replies or type(destination) is not Queue:
+        return destination
+    return replace(destination, properties=(*destination.properties, _MARK))
+
+
+def is_reply_queue(destination: Destination) -> bool:
+    """Return whether `reply_destination` has marked the destination."""
+    return _MARK in destination.properties
+
+
+@contextmanager
+def dropping_late_replies(destination: Destination) -> Iterator[None]:
+    """Log and suppress the error of a send to a temporary queue that has gone, because nobody can ever receive from it."""
+    try:
+        yield
+    except JmsClientError as error:
+        gone = InvalidDestinationError if destination.name.startswith(_EMBEDDED_TEMPORARY_PREFIX) else TemporaryQueueGoneError
+        if not isinstance(error, gone) and not isinstance(error.__cause__, gone):
+            raise
+        text = f"a reply to {display_name(destination)} is dropped, because its requester has closed that temporary queue"
+        emit("trigger", "reply_dropped", text, level=logging.WARNING, destination=destination.address)
