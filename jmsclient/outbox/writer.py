@@ -43,7 +43,7 @@ async def insert_async(connection: Any, values: Sequence[Any]) -> None:
         if _is_async(connection) and _belongs_to("sqlalchemy", connection):
             target = connection if hasattr(connection, "run_sync") else connection()  # calling a scoped session returns its session
             await target.run_sync(_insert_with_sqlalchemy, values)
-        elif _is_async(connection) and (driver := driver_class(type(connection))) and driver.execute_async:
+        elif _is_async(connection) and (driver := driver_class(connection.__class__)) and driver.execute_async:
             await driver.execute_async(connection, INSERT + ROW, values)
         else:
             raise ConfigurationError(

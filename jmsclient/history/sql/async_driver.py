@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from threading import get_ident
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, cast
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import ResourceClosedError, SQLAlchemyError
@@ -83,7 +83,7 @@ class AsyncDriver(Driver):
         self._is_revoked = False
         self._owner: asyncio.Task[Any] | None = None
         """The task in which the history is using the connection through SQLAlchemy."""
-        super().__init__(_LentConnection(engine.sync_engine, _Guarded(pooled, self)), pooled.driver_connection)
+        super().__init__(_LentConnection(engine.sync_engine, cast("Any", _Guarded(pooled, self))), pooled.driver_connection)
         self.check()
 
     @staticmethod

@@ -47,7 +47,6 @@ class AsyncEngineSource(SqlSource):
         self._own_loop: PrivateLoop | None = None
         self._pools: dict[asyncio.AbstractEventLoop, LoopPool] = {}
         self._closed = False
-        self._lent: dict[AsyncDriver, LoopPool] = {}
 
     def call(self, function: Callable[[], T]) -> T:
         try:
@@ -67,8 +66,7 @@ class AsyncEngineSource(SqlSource):
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            pools, self._pools = self._pools, {}
-        for pool in pools.values():
+        for pool in list(self._pools.values()):
             pool.close()
         if self._own_loop is not None:
             self._own_loop.stop(self._time_limit)
@@ -93,9 +91,12 @@ class AsyncEngineSource(SqlSource):
                 # Keep these connections, so that waiting handlers cannot take their place on a server at its limit.
                 loop, idle_timeout = self._own_loop.loop, math.inf
             if loop not in self._pools:
-                self._pools = {other: pool for other, pool in self._pools.items() if not other.is_closed()}
+                self._forget_closed_loops()
                 self._pools[loop] = LoopPool(self._engine, self._driver, loop, self._time_limit, idle_timeout)
             return self._pools[loop]
+
+    def _forget_closed_loops(self) -> None:
+        self._pools = {loop: pool for loop, pool in self._pools.items() if not loop.is_closed()}
 
     def _take(self, *, keep_spare: bool) -> None:
         return None
@@ -106,11 +107,9 @@ class AsyncEngineSource(SqlSource):
     def _open(self, loop: asyncio.AbstractEventLoop | None = None) -> AsyncDriver:
         pool = self._pool_of(loop)
         try:
-            driver = call_on(pool.loop, lambda: await_only(pool.connect()))
+            return call_on(pool.loop, lambda: await_only(pool.connect()))
         except OSError as error:
             raise HistoryUnavailableError(f"cannot connect to the history's database: {error}") from error
-        self._lent[driver] = pool
-        return driver
 
     def _begin(self, driver: Any, wait: float | None, writes: bool, flush: bool) -> None:
         def begin() -> None:
@@ -120,17 +119,17 @@ class AsyncEngineSource(SqlSource):
         driver.as_owner(begin)
 
     def _release(self, driver: Any) -> None:
-        def release() -> None:
-            if driver.connection.in_transaction():  # after a direct commit, this only informs SQLAlchemy and its event listeners
-                with suppress(Exception):
-                    driver.commit()
-            pool.release(driver, reusable=True)
-
-        pool = self._lent.pop(driver)
-        with suppress(OSError), self._watchdog.limit(driver, self._time_limit):
-            call_on(pool.loop, release)
+        self._give_back(driver, committed=True, reusable=True)
 
     def _discard(self, driver: Any, *, reusable: bool) -> None:
-        pool = self._lent.pop(driver)
+        self._give_back(driver, committed=False, reusable=reusable and not driver.is_lost)
+
+    def _give_back(self, driver: AsyncDriver, *, committed: bool, reusable: bool) -> None:
+        def release() -> None:
+            if committed and driver.connection.in_transaction():  # after a direct commit, inform SQLAlchemy and its event listeners
+                with suppress(Exception):
+                    driver.commit()
+            self._pools[driver.loop].release(driver, reusable=reusable)
+
         with suppress(OSError), self._watchdog.limit(driver, self._time_limit):
-            call_on(pool.loop, lambda: pool.release(driver, reusable=reusable and not driver.is_lost))
+            call_on(driver.loop, release)

@@ -31,7 +31,7 @@ _SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
 _TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
 
 
-class Clock(Protocol):
+class StoreTime(Protocol):
     """The store's time, as `tables.StoreClock` provides it."""
 
     def now(self, connection: Any) -> float: ...
@@ -146,15 +146,15 @@ class Dialect(ABC):
     # -- entries ------------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         """Insert the row that `entries.apply` gives for a first claim. If the key has a row, lock it and return None."""
 
     @abstractmethod
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         """Complete a claim that has the completion's token and no parked copy. Return False to leave it to `entries.apply`."""
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
         """Claim new ids and commit in one round trip, which need not wait for the disk. `seconds` limits the waits for locks.
 
@@ -163,7 +163,7 @@ class Dialect(ABC):
         """
         return None
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
         """Check the handler's savepoint, complete claims that have the completions' tokens, and commit, in one round trip.
 
         Returns:
@@ -175,7 +175,7 @@ class Dialect(ABC):
         """Lock the commands' entries against other writers, including entries that do not exist yet."""
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: Clock, preamble: Sequence[str]
+        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
     ) -> list[Reply | None]:
         """Lock the entries, and apply the commands that have a fast path. Return their replies, and None for the others."""
         self.lock(connection, namespace, commands, preamble)

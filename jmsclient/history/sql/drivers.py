@@ -63,6 +63,10 @@ class Driver(ABC):
     rolls_back_on_outage = False
     """Whether the server may end a transaction by itself when a statement fails with one of the `outages`."""
 
+    may_commit = False
+    """Whether the history may send a COMMIT with its own statements. It then sets `is_committed`."""
+    is_committed = False
+
     # What `tracking` has seen of the handler:
     waiting_since: float | None = None
     """The time since which it has waited for the server, or None."""

@@ -23,7 +23,6 @@ from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, Driver, history_errors
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
 from jmsclient.history.sql.rows import Key
-from jmsclient.history.sql.sources import SqlSource
 from jmsclient.history.sql.watchdog import Watchdog
 
 ABORTED_TEXT = (
@@ -72,7 +71,6 @@ class HandlerRuns:
     def __init__(
         self,
         namespace: str,
-        source: SqlSource,
         watchdog: Watchdog,
         limit: float,
         *,
@@ -80,7 +78,6 @@ class HandlerRuns:
         batch: Callable[[Any], EntryBatch],
     ) -> None:
         self._namespace = namespace
-        self._source = source
         self._watchdog = watchdog
         self._time_limit = limit
         self._reading = reading
@@ -203,16 +200,16 @@ class HandlerRuns:
         if driver.is_closed or driver.is_streaming or getattr(driver.connection, "closed", False):
             return False
         try:
-            with self._watchdog.limit(driver, self._time_limit):
+            with suppress(DatabaseDisconnectedError), self._watchdog.limit(driver, self._time_limit):
                 driver.execute(ROLL_BACK_TO_SAVEPOINT)
-        except (*driver.errors, DatabaseDisconnectedError) as error:
+        except driver.errors as error:
             return _is_missing_savepoint(driver_error(error))
         return False
 
     def _complete(self, driver: Driver, completions: Sequence[Complete], caller_commits: bool) -> None:
         batch = self._batch(driver)
-        if not caller_commits and self._source.may_commit_directly(driver) and batch.complete_and_commit(completions):
-            self._source.mark_committed(driver)
+        if driver.may_commit and not caller_commits and batch.complete_and_commit(completions):
+            driver.is_committed = True
         else:
             commit_within = self.lease_of(completions) if caller_commits else self._time_limit
             batch.complete(completions, dialect_of(driver).end_handler(driver, commit_within, resets=not caller_commits))

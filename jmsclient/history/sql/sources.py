@@ -89,8 +89,6 @@ class SqlSource(ABC):
         self._connect_threads = _connector_pool()
         self._handler_connections: set[Driver] = set()
         """The connections that handlers are using."""
-        self._is_committed: dict[Any, bool] = {}
-        """The lent connections, each with whether the history has committed its transaction."""
         self.direct_commits = False
         """Whether the history may send a COMMIT with its own statements, because no framework has to see the commit."""
 
@@ -108,18 +106,18 @@ class SqlSource(ABC):
             flush: If false, SQLite may commit without waiting for the disk.
         """
         driver = self._connect(for_handler=limit is None)
-        self._is_committed[driver] = False
+        driver.may_commit = self.direct_commits
         try:
             with self._watchdog.limit(driver, limit or self._time_limit), history_errors(driver):
                 self._begin(driver, wait, writes, flush)
                 if limit is not None:
                     yield driver
-                    if not self._is_committed[driver]:
+                    if not driver.is_committed:
                         self._commit(driver)
             if limit is None:
                 self._handler_connections.add(driver)
                 yield driver
-                if not self._is_committed[driver]:
+                if not driver.is_committed:
                     with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
                         self._commit(driver)
         except BaseException as error:
@@ -127,7 +125,6 @@ class SqlSource(ABC):
             raise
         finally:
             self._handler_connections.discard(driver)
-            del self._is_committed[driver]
         if reset_session(driver, self._watchdog, self._time_limit):
             self._release(driver)
         else:
@@ -147,14 +144,6 @@ class SqlSource(ABC):
     def sleep(self, seconds: float) -> None:
         """Sleep without blocking an event loop on which the caller runs."""
         time.sleep(seconds)
-
-    def may_commit_directly(self, driver: Driver) -> bool:
-        """Return whether this source has lent the connection and allows `direct_commits`."""
-        return self.direct_commits and driver in self._is_committed
-
-    def mark_committed(self, driver: Driver) -> None:
-        """Record that the history has committed the transaction of a lent connection."""
-        self._is_committed[driver] = True
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""

@@ -120,9 +120,7 @@ class SqlHistory(DocumentHistory):
         yet.
         """
         self._may_lack_notices = create
-        self._runs = HandlerRuns(
-            namespace, self._source, self._watchdog, self._time_limit, reading=self._reading, batch=self._batch
-        )
+        self._runs = HandlerRuns(namespace, self._watchdog, self._time_limit, reading=self._reading, batch=self._batch)
         self._has_server = False
         self._dead_transaction_check_at = math.inf
         writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
@@ -365,13 +363,13 @@ class SqlHistory(DocumentHistory):
     def _batch(self, connection: Any) -> EntryBatch:
         return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot)
 
-    def _claim_and_commit(self, connection: Any, claims: Sequence[Claim]) -> list[Reply] | None:
+    def _claim_and_commit(self, connection: Driver, claims: Sequence[Claim]) -> list[Reply] | None:
         """Claim new ids in one round trip. Return None if the claims have to be applied in the usual way."""
-        if not self._source.may_commit_directly(connection) or not all(claim.undeterred and not claim.decided for claim in claims):
+        if not connection.may_commit or not all(claim.undeterred and not claim.decided for claim in claims):
             return None
         replies = dialect_of(connection).claim_and_commit(connection, self.namespace, claims, self._store_clock, self._timeout)
         if replies is not None:
-            self._source.mark_committed(connection)
+            connection.is_committed = True
             since_loss = self._failover.since_loss(connection, claims, ())
             for claim, reply in zip(claims, replies, strict=True):
                 reply.cautious = since_loss < claim.history_ttl

@@ -15,8 +15,8 @@ from psycopg.rows import dict_row
 import jmsclient
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql import failover
-from jmsclient.history.sql.postgresql import marks
+from jmsclient.history.sql import failover, marks
+from jmsclient.history.sql.postgresql import dialect
 from jmsclient.history.sql_tables import schema
 from tests.support.environment import unavailable
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
@@ -302,4 +302,4 @@ def test_existing_tables_in_a_postgresql_publication_open_without_cautious_mode(
     ],
 )
 def test_standby_durability_requires_waiting_for_every_standby(mode, names, standbys, durability):
-    assert marks._durability(mode, names, standbys) == durability
+    assert dialect._durability(mode, names, standbys) == durability

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-import aiomysql
+import aiomysql  # type: ignore[import-untyped]
 
 from jmsclient.history.sql.async_driver import AsyncDriver
 from jmsclient.history.sql.mysql.driver import MysqlDriver

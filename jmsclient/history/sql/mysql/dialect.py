@@ -21,7 +21,7 @@ from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.failures import mysql_error_number
 from jmsclient.history.sql import marks, statements
-from jmsclient.history.sql.dialect import Clock, Dialect, Write
+from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
 from jmsclient.history.sql.drivers import (
     RELEASE_SAVEPOINT,
     SET_SAVEPOINT,
@@ -178,12 +178,12 @@ class MysqlDialect(Dialect):
         keys = expired()  # an ordinary user cannot see which transactions block others
         return [keys[label] for label in holders(connection, list(keys))]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         _run_after(connection, preamble, _CLAIM, _claim_values(key, claim, clock))
         fencing_token = raw_connection(connection).insert_id()
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         # Without a preamble, the transaction is the application's and may stay open. If the entry were missing, the UPDATE would
         # keep its neighbours from being inserted for that long.
         if not preamble:
@@ -191,7 +191,7 @@ class MysqlDialect(Dialect):
         return _run_after(connection, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
         if not _has_blocks(connection) or len(claims) > _ROWS_PER_STATEMENT:
             return None
@@ -207,7 +207,7 @@ class MysqlDialect(Dialect):
             return None
         return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
         if not _has_blocks(connection) or len(completions) > _ROWS_PER_STATEMENT:
             return False
         rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
@@ -367,13 +367,13 @@ def _in_lock_order(namespace: str, commands: Sequence[C]) -> list[tuple[Key, C]]
     return sorted((((namespace, c.trigger, c.source, c.id), c) for c in commands), key=lambda pair: pair[0])
 
 
-def _claim_values(key: Key, claim: Claim, clock: Clock) -> tuple[Any, ...]:
+def _claim_values(key: Key, claim: Claim, clock: StoreTime) -> tuple[Any, ...]:
     offset = clock.server_time_offset()
     times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
     return (*key, claim.token, claim.owner, claim.body_hash, *times)
 
 
-def _completion_values(key: Key, completion: Complete, clock: Clock) -> tuple[Any, ...]:
+def _completion_values(key: Key, completion: Complete, clock: StoreTime) -> tuple[Any, ...]:
     offset = clock.server_time_offset()
     return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 

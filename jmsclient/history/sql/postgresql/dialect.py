@@ -11,18 +11,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
-from jmsclient.errors import HistorySetupError
+from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialect import Clock, Dialect, Write
+from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, run
-from jmsclient.history.sql.marks import ServerMark, ServerState
+from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
-from jmsclient.history.sql.postgresql import marks, upserts
+from jmsclient.history.sql.postgresql import monitor, upserts
 from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, postgresql_driver, run_script
-from jmsclient.history.sql.postgresql.monitor import PostgresqlMonitor, blockers, check_standby, terminate
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
-from jmsclient.history.sql.rows import Key
+from jmsclient.history.sql.rows import Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
 
 _OLDEST_VERSION = 11  # has `hashtextextended`
@@ -34,6 +33,17 @@ _CLAIM = f"""{INSERT_CLAIM} SELECT {NEW_CLAIM_VALUES}, trunc(now * 1000000), now
 _COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?")
 # PostgreSQL's statistics for the outbox are always out of date, and any plan other than an index scan reads the whole backlog.
 _FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
+# Every PostgreSQL role may call the functions in this query.
+_READ_MARK = """SELECT date_part('epoch', clock_timestamp()), clock_offset, boot_id,
+        concat_ws('/', system_identifier, (SELECT oid FROM pg_database WHERE datname = current_database()), entries::oid),
+        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
+        date_part('epoch', pg_postmaster_start_time()), pg_last_wal_replay_lsn()::text, pg_relation_filenode(entries)::bigint,
+        current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
+        ARRAY(SELECT pid FROM pg_stat_get_wal_senders() ORDER BY pid)
+    FROM CAST('jmsclient_entries' AS regclass) AS entries, pg_control_system() LEFT JOIN (
+        SELECT * FROM jmsclient_clock WHERE left(boot_id, 1) = '{' ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
+_MAY_READ_BACKUP_LABEL = "SELECT has_function_privilege('pg_stat_file(text, boolean)', 'EXECUTE')"
+_READ_BACKUP_TIME = "SELECT coalesce(date_part('epoch', (pg_stat_file('backup_label.old', true)).modification), 0)"
 
 
 class PostgresqlDialect(Dialect):
@@ -96,67 +106,86 @@ class PostgresqlDialect(Dialect):
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
     def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return PostgresqlMonitor(connection, label, context)
+        return monitor.PostgresqlMonitor(connection, label, context)
 
     def terminate(self, connection: Any, labels: list[str]) -> None:
-        terminate(connection, labels)
+        run(connection, monitor.TERMINATE, (labels,))
 
     def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
-        labels = blockers(connection)  # ask this first, because `expired` scans the table
+        labels = {label for (label,) in run(connection, monitor.SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
         return [key for label, key in expired().items() if label in labels] if labels else []
 
     def check_commits(self, connection: Any, age: float, timeout: float) -> None:
-        run(connection, timeout_statements(timeout))
-        check_standby(connection, age)
+        # A commit that waits for a standby keeps its server process after the client has disconnected, so further writes would use
+        # up the server's connections. Terminating the process is no remedy, because that makes the commit visible unreplicated.
+        if run_script(connection, [timeout_statements(timeout), monitor.SELECT_WAITING_FOR_STANDBY], (age,)):
+            raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         parts = list(map(escape, key))
         times = _as_text(claim.lease, claim.history_ttl, clock.server_time_offset())
         values = ("\x1f".join(parts), *parts, claim.token, claim.owner, claim.body_hash, *times)
         rows = run_script(connection, [*preamble, _LOCK, _CLAIM], values)
         return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         parts = list(map(escape, key))
         offset, expiry = _as_text(clock.server_time_offset(), clock.server_time_offset() + completion.history_ttl)
         values = ("\x1f".join(parts), completion.outcome, offset, offset, expiry, *parts, completion.token, offset, "Infinity")
         return postgresql_driver(connection).script([*preamble, _LOCK, _COMPLETE], values).count == 1
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: Clock, seconds: float
+        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
-        replies = upserts.claim_and_commit(connection, namespace, claims, clock.server_time_offset(), seconds)
+        names, offset, records = upserts.upsert_values(namespace, claims, clock.server_time_offset())
+        values = (offset, names, str(max(1, int(seconds * 1000))), records)
+        replies = upserts.upsert_replies(claims, postgresql_driver(connection).commit_alone(upserts.LOCK_AND_CLAIM, values) or ())
         return cast("list[Reply]", replies) if all(replies) else None
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: Clock) -> bool:
-        return upserts.complete_and_commit(connection, namespace, completions, clock.server_time_offset())
+    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+        names, offset, records = upserts.upsert_values(namespace, completions, clock.server_time_offset())
+        return postgresql_driver(connection).commit_with(upserts.LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
 
     def write(self, connection: Any, writes: Sequence[Write]) -> None:
         run_script(connection, [statement for statement, _ in writes], [value for _, values in writes for value in values])
 
     def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-        upserts.lock(connection, namespace, commands, preamble)
+        run_script(connection, [*preamble, upserts.LOCK], (upserts.lock_names(namespace, commands),))
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: Clock, preamble: Sequence[str]
+        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
     ) -> list[Reply | None]:
-        offset = clock.server_time_offset()
-        return upserts.lock_and_upsert(connection, namespace, commands, preamble=preamble, clock_offset=offset)
+        values = upserts.upsert_values(namespace, commands, clock.server_time_offset())
+        return upserts.upsert_replies(commands, run_script(connection, [*preamble, upserts.LOCK, upserts.UPSERT], values))
 
     def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
-        return upserts.read(connection, keys)
+        rows = run_script(connection, [upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),))
+        return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
 
     def server_time(self, connection: Any) -> float:
         return float(run(connection, "SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
 
     def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
-        return marks.read_mark(connection, preamble)
+        [row] = run_script(connection, [*preamble, _READ_MARK])
+        now, number, mark_json, database, timeline, started_at, recovered_to, table_file, commit_mode, standby_names, standbys = row
+        durability = _durability(commit_mode, standby_names, len(standbys))
+        server = ServerState(
+            database=database,
+            timeline=timeline,
+            started_at=started_at,
+            recovered_to=recovered_to,
+            table_file=table_file,
+            durability=durability,
+            standbys=standbys if durability == ON_STANDBYS else [],
+        )
+        return now, server, parse_mark(number, mark_json)
 
     def lock_marks(self, connection: Any) -> None:
-        run(connection, marks.LOCK)
+        run(connection, "SELECT pg_advisory_xact_lock(5065)")
 
     def read_backup_time(self, connection: Any) -> float | None:
-        return marks.read_backup_time(connection)
+        # Only a privileged role can read the time.
+        return run(connection, _READ_BACKUP_TIME).rows[0][0] if run(connection, _MAY_READ_BACKUP_LABEL).rows[0][0] else None
 
     def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
         run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
@@ -166,6 +195,15 @@ class PostgresqlDialect(Dialect):
 
     def indexed_form(self, expression: str) -> str:
         return f"hashtextextended({expression}, 0)"  # a hash always fits in an index row
+
+
+def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
+    """Return the durability level. ON_STANDBYS requires that commits wait for all standbys, because any standby may be promoted."""
+    if commit_mode == "off":
+        return NOT_DURABLE
+    count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
+    required_standbys = int(count[1]) if count else 1
+    return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= required_standbys else ON_DISK
 
 
 def _as_text(*seconds: float | None) -> list[str | None]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.monitor import HandlerMonitor
 from jmsclient.history.sql.postgresql.driver import postgresql_driver
@@ -18,32 +17,13 @@ _FROM_LABELLED_SESSIONS = "FROM pg_stat_activity WHERE datname = current_databas
 _SELECT_WAITS = f"""SELECT wait_event_type = 'Lock',
     wait_event IS DISTINCT FROM 'ClientRead' OR state_change > clock_timestamp() - make_interval(secs => ?)
     {_FROM_LABELLED_SESSIONS}"""
-_TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED_SESSIONS} AND usename = session_user"
-_SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
+TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED_SESSIONS} AND usename = session_user"
+# The labels of the transactions that are waiting for their client and that block other transactions.
+SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"""
-_SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
+SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
     WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
-
-
-def terminate(connection: Any, labels: list[str]) -> None:
-    """End the transactions that have these labels."""
-    run(connection, _TERMINATE, (labels,))
-
-
-def blockers(connection: Any) -> set[str]:
-    """Return the labels of the transactions that are waiting for their client and that block other transactions."""
-    return {label for (label,) in run(connection, _SELECT_BLOCKERS).rows}
-
-
-def check_standby(connection: Any, age: float) -> None:
-    """Raise HistoryUnavailableError if a commit has waited for a synchronous standby for `age` seconds.
-
-    Such a commit keeps its server process after the client has disconnected, so further writes would use up the server's
-    connections. Terminating the process is no remedy, because that makes the commit visible without replication.
-    """
-    if run(connection, _SELECT_WAITING_FOR_STANDBY, (age,)).rows:
-        raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
 
 class PostgresqlMonitor(HandlerMonitor):

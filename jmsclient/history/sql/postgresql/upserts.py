@@ -13,10 +13,9 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
+from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
-from jmsclient.history.sql.postgresql.driver import postgresql_driver, run_script
-from jmsclient.history.sql.rows import COLUMNS, Key, from_row
+from jmsclient.history.sql.rows import COLUMNS
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
 _SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
@@ -39,48 +38,19 @@ _UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source,
 UPSERT = _UPSERT.format("?", "")
 # These two take the locks in the same statement, which still sees the rows that a lock's previous holder has committed.
 _CLAIM_SETTINGS = "WHERE set_config('lock_timeout', ?, true) || set_config('synchronous_commit', 'off', true) <> ''"
-_LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
+LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
 # The server skips the COMMIT only after an error, and SQL has no statement that raises one. The cast fails with a text that
 # explains itself in the server's log.
-_LOCK_AND_COMPLETE = f"""WITH written AS ({_UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({LOCK}) AS locks")})
+LOCK_AND_COMPLETE = f"""WITH written AS ({_UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({LOCK}) AS locks")})
     SELECT CASE WHEN count(*) = ? THEN 0 ELSE
     CAST('jmsclient: harmless; ' || count(*) || ' entries were unchanged claims, and the others are checked next' AS int) END
     FROM written"""
 # LIMIT keeps the planner from turning the lookups into a join that reads the whole table.
-_READ = f"""SELECT position, entry.* FROM json_array_elements(?) WITH ORDINALITY AS keys (key, position), LATERAL (
+READ = f"""SELECT position, entry.* FROM json_array_elements(?) WITH ORDINALITY AS keys (key, position), LATERAL (
     SELECT {COLUMNS} FROM jmsclient_entries
     WHERE namespace = key->>0 AND trigger_id = key->>1 AND source = key->>2 AND id = key->>3 LIMIT 1) AS entry"""
 
-_to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
-
-
-def lock_and_upsert(
-    connection: Any, namespace: str, commands: Sequence[Command], *, preamble: Sequence[str], clock_offset: float
-) -> list[Reply | None]:
-    """Run the `preamble` statements, lock all entries, and upsert the simple commands, in one round trip.
-
-    The upsert can claim a new id, and can complete a claim that has the completion's token.
-
-    Returns:
-        The reply to each command, or None for a command that the caller still has to apply.
-    """
-    rows = run_script(connection, [*preamble, LOCK, UPSERT], upsert_values(namespace, commands, clock_offset))
-    return upsert_replies(commands, rows)
-
-
-def claim_and_commit(
-    connection: Any, namespace: str, claims: Sequence[Claim], clock_offset: float, seconds: float
-) -> list[Reply | None]:
-    """Claim the ids that have no entry and commit, in one statement. Return None for each claim that was not applied."""
-    names, offset, records = upsert_values(namespace, claims, clock_offset)
-    rows = postgresql_driver(connection).commit_alone(_LOCK_AND_CLAIM, (offset, names, str(max(1, int(seconds * 1000))), records))
-    return upsert_replies(claims, rows or ())
-
-
-def complete_and_commit(connection: Any, namespace: str, completions: Sequence[Complete], clock_offset: float) -> bool:
-    """Implement `Dialect.complete_and_commit`."""
-    names, offset, records = upsert_values(namespace, completions, clock_offset)
-    return postgresql_driver(connection).commit_with(_LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
+to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 def upsert_values(namespace: str, commands: Sequence[Command], clock_offset: float) -> tuple[Any, ...]:
@@ -91,7 +61,7 @@ def upsert_values(namespace: str, commands: Sequence[Command], clock_offset: flo
         if counts[command.id] == 1 and (shared := _shared_values(command)):  # commands for one id must run in order
             batches.setdefault(shared, []).append(command)
     records = [_batch_as_json_record(namespace, shared, batch) for shared, batch in batches.items()]
-    return _lock_names(namespace, commands), clock_offset, _to_json(records)
+    return lock_names(namespace, commands), clock_offset, to_json(records)
 
 
 def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Reply | None]:
@@ -103,15 +73,9 @@ def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Rep
     ]
 
 
-def lock(connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-    """Run the `preamble` statements and lock all entries, in one round trip."""
-    run_script(connection, [*preamble, LOCK], (_lock_names(namespace, commands),))
-
-
-def read(connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
-    """Return the stored entries of these keys, including expired ones."""
-    rows = run_script(connection, [_READ], (_to_json([list(map(escape, key)) for key in keys]),))
-    return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
+def lock_names(namespace: str, commands: Sequence[Command]) -> str:
+    """Return the value for `LOCK`."""
+    return to_json([escape(f"{namespace}\x1f{command.trigger}\x1f{command.source}\x1f{command.id}") for command in commands])
 
 
 def timeout_statements(seconds: float) -> str:
@@ -127,10 +91,6 @@ def idle_timeout(seconds: float) -> str:
 def escape(text: str) -> str:
     """Escape backslashes and NUL characters in a part of a key, because PostgreSQL's text cannot contain NUL."""
     return text.replace("\\", "\\\\").replace("\0", "\\0")
-
-
-def _lock_names(namespace: str, commands: Sequence[Command]) -> str:
-    return _to_json([escape(f"{namespace}\x1f{command.trigger}\x1f{command.source}\x1f{command.id}") for command in commands])
 
 
 def _shared_values(command: Command) -> tuple[Any, ...] | None:

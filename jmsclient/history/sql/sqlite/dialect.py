@@ -9,7 +9,7 @@ from typing import Any
 
 from jmsclient.history.entries import Claim, Command, Complete, Reply
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialect import Clock, Dialect
+from jmsclient.history.sql.dialect import Dialect, StoreTime
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Result, run
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS, ORDER_INDEX
@@ -58,13 +58,13 @@ class SqliteDialect(Dialect):
     def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: Clock, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         now = clock.now(connection)
         fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if run(connection, _CLAIM, values).count else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: Clock, preamble: Sequence[str]) -> bool:
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         for statement in preamble:
             run(connection, statement)
         now = clock.now(connection)
