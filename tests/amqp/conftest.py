@@ -10,6 +10,7 @@ import pytest
 
 import jmsclient
 from jmsclient import events
+from jmsclient_amqp.administration.queue_check import QueueCheck
 from tests.support.amqp.peer import Peer
 from tests.support.amqp.transport import Client
 from tests.support.brokers.proxy import Proxy
@@ -37,7 +38,9 @@ def connection(url: str) -> Iterator[jmsclient.Connection]:
 
 
 @pytest.fixture
-def peer() -> Iterator[Peer]:
+def peer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Peer]:
+    # Tests script every link, so leave out the browser with which a sender checks its queue on Artemis.
+    monkeypatch.setattr(QueueCheck, "check_sender", lambda *_: None)
     with Peer() as peer:
         peer.product = "apache-activemq-artemis"  # the profile with the most features
         peer.offers = ("DELAYED_DELIVERY", "SHARED-SUBS")
