@@ -11,9 +11,16 @@ import math
 import threading
 import time
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
+
+T = TypeVar("T")
+Duration: TypeAlias = float | timedelta
+"""Seconds or a `timedelta`."""
+Seconds: TypeAlias = float | Any
+"""A field that is given as a `Duration` and read as seconds. With `Any`, type checkers accept both uses."""
 
 MAX_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
 SIGNAL_INTERVAL = 1.0
@@ -130,13 +137,20 @@ def earlier(one: float | None, other: float | None) -> float | None:
     return one if other is None else other if one is None else min(one, other)
 
 
-def checked_timeout(value: float | None, name: str = "timeout") -> float | None:
+def to_seconds(value: T | timedelta) -> T | float:
+    """Return a `timedelta` as seconds, and any other value unchanged."""
+    return value.total_seconds() if isinstance(value, timedelta) else value
+
+
+def checked_timeout(value: Duration | None, name: str = "timeout") -> float | None:
     """Validate the timeout argument of a public call, and return it as seconds or None (IF-1).
 
     None means no limit, and 0 means no waiting. Raises ValueError for a negative number, NaN or a value that is not a number.
     """
     if value is None or (type(value) is float and 0.0 <= value <= MAX_WAIT):  # fast path for the common case
         return value
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError(f"{name}={value!r}: expected seconds as a number >= 0, or None for no limit")
     if value > MAX_WAIT:  # checked first, because `isnan` overflows on a huge int

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeVar, overload
 
+from jmsclient.clock import Duration, Seconds
 from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import ConfigurationError, TransientError
@@ -51,12 +53,25 @@ class DefaultReadAhead(Enum):
 Choice = TypeVar("Choice", bound=str)
 
 
-def check_seconds(name: str, value: float | None, *, minimum: float = 0.0, allow_none: bool = False) -> None:
-    """Raise ConfigurationError unless `value` is a number of seconds of at least `minimum`."""
+@overload
+def check_seconds(name: str, value: Duration, *, minimum: float = 0.0, allow_none: bool = False) -> float: ...
+@overload
+def check_seconds(name: str, value: None, *, minimum: float = 0.0, allow_none: bool = False) -> None: ...
+def check_seconds(name: str, value: Duration | None, *, minimum: float = 0.0, allow_none: bool = False) -> float | None:
+    """Return a duration as seconds. Raises ConfigurationError unless it is a number or a `timedelta` of at least `minimum`."""
     if value is None and allow_none:
-        return
-    if isinstance(value, bool) or not isinstance(value, int | float) or not value >= minimum:
-        raise ConfigurationError(f"{name}={value!r}: expected seconds as a number >= {minimum:g}{' or None' if allow_none else ''}")
+        return None
+    if isinstance(value, int | float):
+        if value >= minimum and not isinstance(value, bool):
+            return value
+    elif isinstance(value, timedelta) and value.total_seconds() >= minimum:
+        return value.total_seconds()
+    raise ConfigurationError(f"{name}={value!r}: expected seconds as a number >= {minimum:g}{' or None' if allow_none else ''}")
+
+
+def convert_seconds(settings: object, name: str, *, minimum: float = 0.0, allow_none: bool = False) -> None:
+    """Apply `check_seconds` to a field of a frozen dataclass, and store the seconds."""
+    object.__setattr__(settings, name, check_seconds(name, getattr(settings, name), minimum=minimum, allow_none=allow_none))
 
 
 def check_count(name: str, value: int | None, *, minimum: int = 0, allow_none: bool = False) -> None:
@@ -101,9 +116,9 @@ class ConsumerOptions:
     """The maximum number of bytes to buffer, with or without read ahead. A single larger message is still delivered."""
     read_ahead_refill: int | Literal["empty"] = 75
     """Fetch more when the buffer falls to this percentage of its size, or only when it is "empty"."""
-    purge_after: float = 0.0
+    purge_after: Seconds = 0.0
     """Seconds after which a buffered message is purged. 0 disables purging."""
-    idle_timeout: float = 30.0
+    idle_timeout: Seconds = 30.0
     """Seconds without a receive after which fetching stops and kept messages are released. 0 disables this."""
     close_in_listener: Literal["deliver", "raise"] = "deliver"
     """The behavior of `close` inside the consumer's own listener under DELIVER_ALL. "deliver" delivers the remaining messages after
@@ -117,8 +132,8 @@ class ConsumerOptions:
             check_count("read_ahead_refill", self.read_ahead_refill, minimum=1)
             if self.read_ahead_refill > 100:
                 raise ConfigurationError(f"read_ahead_refill={self.read_ahead_refill}: expected a percentage 1 to 100 or 'empty'")
-        check_seconds("purge_after", self.purge_after)
-        check_seconds("idle_timeout", self.idle_timeout)
+        convert_seconds(self, "purge_after")
+        convert_seconds(self, "idle_timeout")
         check_choice("close_in_listener", self.close_in_listener, ("deliver", "raise"))
 
 
@@ -144,17 +159,17 @@ class Retry:
     """The maximum number of retries after the first attempt. The history keeps the count across restarts."""
     on: tuple[type[Exception], ...] = TRANSIENT_ERRORS
     """The exception types to retry. Errors that report an unknown outcome are never retried."""
-    first: float = 1.0
+    first: Seconds = 1.0
     """Seconds before the first retry. `TransientError.retry_after` overrides the delay."""
     factor: float = 2.0
     """The multiplier for each further delay."""
-    ceiling: float = 60.0
+    ceiling: Seconds = 60.0
     """The longest delay in seconds. Random jitter shortens each delay by up to a quarter."""
 
     def __post_init__(self) -> None:
         check_count("retry", self.times)
-        check_seconds("first", self.first)
-        check_seconds("ceiling", self.ceiling)
+        convert_seconds(self, "first")
+        convert_seconds(self, "ceiling")
         if isinstance(self.factor, bool) or not isinstance(self.factor, int | float) or not 1.0 <= self.factor < float("inf"):
             raise ConfigurationError(f"factor={self.factor!r}: expected a number >= 1")
         value: object = self.on
@@ -194,15 +209,15 @@ class TriggerOptions:
     """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. The handler is not called."""
     max_abandoned_threads: int = 10
     """The liveness check fails while more than this number of handler threads are still running after their `timeout`."""
-    max_run_time: float | None = None
+    max_run_time: Seconds | None = None
     """Seconds after which a running handler's lease is no longer renewed, or None for no limit."""
-    operation_timeout: float = 2.0
+    operation_timeout: Seconds = 2.0
     """The time limit of a history call in seconds, if the history is given as a URL."""
-    resolver_timeout: float = 30.0
+    resolver_timeout: Seconds = 30.0
     """The time limit of a resolver call in seconds."""
-    in_progress_delay: float = 5.0
+    in_progress_delay: Seconds = 5.0
     """The maximum number of seconds before a duplicate of a message that is being handled is checked again."""
-    monitor_interval: float = 60.0
+    monitor_interval: Seconds = 60.0
     """Seconds between calls to a suspended trigger's monitor."""
     monitor_tries: int | None = None
     """The maximum number of monitor calls per suspension, or None for no limit."""
@@ -210,7 +225,7 @@ class TriggerOptions:
     """Whether to turn two warnings into errors: the trigger refuses to start if the history store may evict entries, and it
     dead-letters messages without an id as `no_id`.
     """
-    max_outage: float = 3600.0
+    max_outage: Seconds = 3600.0
     """The longest expected broker outage in seconds. `history_ttl` must cover it."""
     own_loop: bool = False
     """Whether the trigger's async handler and resolver run on an event loop of their own, where a blocking call delays no other
@@ -227,13 +242,13 @@ class TriggerOptions:
             raise ConfigurationError(f"body_check={self.body_check!r}: expected True, False or a function of a message")
         check_choice("on_max_deliveries", self.on_max_deliveries, ("dead_letter", "acknowledge"))
         check_count("max_abandoned_threads", self.max_abandoned_threads)
-        check_seconds("max_run_time", self.max_run_time, allow_none=True)
-        check_seconds("operation_timeout", self.operation_timeout, minimum=0.001)
-        check_seconds("resolver_timeout", self.resolver_timeout, minimum=0.001)
-        check_seconds("in_progress_delay", self.in_progress_delay, minimum=0.001)
-        check_seconds("monitor_interval", self.monitor_interval, minimum=0.001)
+        convert_seconds(self, "max_run_time", allow_none=True)
+        convert_seconds(self, "operation_timeout", minimum=0.001)
+        convert_seconds(self, "resolver_timeout", minimum=0.001)
+        convert_seconds(self, "in_progress_delay", minimum=0.001)
+        convert_seconds(self, "monitor_interval", minimum=0.001)
         check_count("monitor_tries", self.monitor_tries, minimum=1, allow_none=True)
-        check_seconds("max_outage", self.max_outage)
+        convert_seconds(self, "max_outage")
         for name, value in (("strict", self.strict), ("own_loop", self.own_loop), ("send_singly", self.send_singly)):
             if not isinstance(value, bool):
                 raise ConfigurationError(f"{name}={value!r}: expected True or False")
@@ -247,20 +262,20 @@ class WorkerOptions:
     password: str | Callable[[], str] | None = None
     """A password, or a function called before each connection attempt."""
     client_id: str | None = None
-    request_timeout: float = 30.0
+    request_timeout: Seconds = 30.0
     default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN
     """The read ahead default for triggers without a history, on brokers that report none."""
     journal: str | Path | None = None
     """A file to which each event is appended as a line of JSON, for `jmsclient history check`."""
     control: str | Path | None = None
     """The path of an owner-only control socket to create, for `jmsclient triggers`."""
-    heartbeat_interval: float | None = 5.0
+    heartbeat_interval: Seconds | None = 5.0
     """Seconds between status updates in a durable history, which let other processes' consoles show and control the worker.
     None disables them."""
 
     def __post_init__(self) -> None:
-        check_seconds("request_timeout", self.request_timeout, minimum=0.001)
-        check_seconds("heartbeat_interval", self.heartbeat_interval, minimum=0.01, allow_none=True)
+        convert_seconds(self, "request_timeout", minimum=0.001)
+        convert_seconds(self, "heartbeat_interval", minimum=0.01, allow_none=True)
         for name, value in (("journal", self.journal), ("control", self.control)):
             if value is not None and (not isinstance(value, str | Path) or not str(value)):
                 raise ConfigurationError(f"{name}={value!r}: expected the path of a file, or None")

@@ -167,6 +167,25 @@ def read_settings(environment: Mapping[str, str] = os.environ) -> LayeredSetting
     return LayeredSettings(variables, SettingsSource(_values_of(path), lambda key: f"{key} in {path}"))
 
 
+def unknown_variables(environment: Mapping[str, str] = os.environ) -> list[str]:
+    """Return a warning for each `JMSCLIENT_` variable that is not a setting."""
+    known = [*VARIABLES.values(), CONFIG_VARIABLE, "JMSCLIENT_JVM_OPTIONS"]
+    warnings = []
+    for variable in sorted(environment):
+        is_foreign = variable.startswith((*TABLE_PREFIXES, f"{PREFIX}TEST_")) or _is_service_link(variable, environment)
+        if variable.startswith(PREFIX) and variable not in known and not is_foreign:
+            suggestions = get_close_matches(variable, known, 1, cutoff=0.85)
+            warnings.append(f"{variable} is not a setting" + (f"; did you mean {suggestions[0]}?" if suggestions else ""))
+    return warnings
+
+
+def _is_service_link(variable: str, environment: Mapping[str, str]) -> bool:
+    """Return whether Kubernetes sets this variable for a service whose name starts with `jmsclient`."""
+    if variable.endswith("_PORT") and environment[variable].startswith(("tcp://", "udp://", "sctp://")):
+        return True
+    return re.search(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$", variable) is not None
+
+
 def settings_file(environment: Mapping[str, str] = os.environ) -> Path | None:
     """Return the path of the settings file, or None if there is none. Raises ConfigurationError.
 

@@ -17,6 +17,7 @@ from jmsclient.aio.opening import opens
 from jmsclient.aio.session import Session
 from jmsclient.aio.session_state import SessionState, wait_for_connection
 from jmsclient.aio.shutdown import OrderlyClose
+from jmsclient.clock import Duration
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.destination import Destination, parse_destination
@@ -39,7 +40,7 @@ async def connect(
     username: str | None = None,
     password: str | Callable[[], str] | None = None,
     start: bool = True,
-    request_timeout: float = 30.0,
+    request_timeout: Duration = 30.0,
     options: ConnectionOptions | None = None,
 ) -> Connection:
     """Connect to a broker.
@@ -150,7 +151,7 @@ class Connection:
 
     @opens
     async def create_session(
-        self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, *, redelivery_delay: float = 0.0
+        self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, *, redelivery_delay: Duration = 0.0
     ) -> Session:
         """Create a session.
 
@@ -169,7 +170,7 @@ class Connection:
         return Session(await self._open_session(acknowledge, redelivery_delay))
 
     async def _open_session(
-        self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0
+        self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: Duration = 0.0
     ) -> SessionState:
         await wait_for_connection(self._core, self._calls)
         core = await self._calls.run(partial(self._core.open_session, acknowledge, redelivery_delay))
@@ -200,7 +201,7 @@ class Connection:
 
     @coroutine_function
     def request(
-        self, destination: str | Destination, body: object, *, timeout: float = 30.0, **arguments: Unpack[RequestArguments]
+        self, destination: str | Destination, body: object, *, timeout: Duration = 30.0, **arguments: Unpack[RequestArguments]
     ) -> Coroutine[Any, Any, Message]:
         """Send a request and wait for its reply.
 
@@ -219,9 +220,11 @@ class Connection:
         """
         return copy_for_send(body, arguments, partial(self._request, destination, timeout))
 
-    async def _request(self, destination: str | Destination, timeout: float, body: object, arguments: RequestArguments) -> Message:
+    async def _request(
+        self, destination: str | Destination, timeout: Duration, body: object, arguments: RequestArguments
+    ) -> Message:
         self._calls.check_loop()
-        check_seconds("timeout", timeout, minimum=0.001)
+        timeout = check_seconds("timeout", timeout, minimum=0.001)
         target, loop = parse_destination(destination), self._calls.loop
         reply: asyncio.Future[Message] = loop.create_future()
         try:
@@ -254,7 +257,7 @@ class Connection:
         """
         await self._start_stop_calls.run(self._core.start)
 
-    async def stop(self, timeout: float | None = 30.0) -> None:
+    async def stop(self, timeout: Duration | None = 30.0) -> None:
         """Pause message delivery until `start`. Buffered messages stay buffered.
 
         Args:

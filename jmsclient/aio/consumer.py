@@ -18,7 +18,7 @@ from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.receiving_tasks import ReceivingTasks
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.waiters import Waiters
-from jmsclient.clock import SYSTEM_CLOCK, checked_timeout
+from jmsclient.clock import SYSTEM_CLOCK, Duration, checked_timeout
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.core.closing import PER_CALL, CloseLimit, Timeout
@@ -144,7 +144,7 @@ class MessageConsumer:
         return self._core.closed
 
     @coroutine_function
-    def receive(self, timeout: float | None = None) -> Coroutine[Any, Any, Message | None]:
+    def receive(self, timeout: Duration | None = None) -> Coroutine[Any, Any, Message | None]:
         """Receive the next message. In AUTO mode, this also acknowledges it.
 
         A cancelled receive neither consumes nor acknowledges a message.
@@ -177,7 +177,7 @@ class MessageConsumer:
 
     @coroutine_function
     # JMS also names this parameter `type`.
-    def receive_body(self, type: type[B], timeout: float | None = None) -> Coroutine[Any, Any, B | None]:  # noqa: A002
+    def receive_body(self, type: type[B], timeout: Duration | None = None) -> Coroutine[Any, Any, B | None]:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 
         Args:

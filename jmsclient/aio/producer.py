@@ -16,12 +16,13 @@ from jmsclient.aio.batches import Batcher
 from jmsclient.aio.sending import SendFate, Sending, complete_batch, send_batch
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shutdown import OrderlyClose
+from jmsclient.clock import Duration
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.closing import PER_CALL
-from jmsclient.jms.sending.outgoing import SendOptions, mark_as_sent, with_content_headers
+from jmsclient.jms.sending.outgoing import SendOptions, check_bodies, mark_as_sent, with_content_headers
 from jmsclient.jms.sending.producer_core import SEND_BATCH_SIZE, ProducerCore
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
@@ -120,8 +121,8 @@ class MessageProducer:
         content_encoding: str | None = None,
         persistent: bool | None = None,
         priority: int | None = None,
-        time_to_live: float | None = None,
-        delivery_delay: float | None = None,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration | None = None,
     ) -> Sending:
         """Start sending a message. Arguments override the message's and the producer's values.
 
@@ -198,6 +199,7 @@ class MessageProducer:
                 was in transit.
             JmsClientError: As for `send`.
         """
+        check_bodies(bodies)
         is_collection = isinstance(bodies, list | tuple)
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)

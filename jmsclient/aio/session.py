@@ -23,6 +23,7 @@ from jmsclient.aio.sending import SendFate, Sending
 from jmsclient.aio.session_state import SessionState
 from jmsclient.aio.shutdown import OrderlyClose
 from jmsclient.aio.temporary import TemporaryQueue, TemporaryTopic
+from jmsclient.clock import Duration
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination, Queue, Topic
@@ -61,7 +62,7 @@ class Session:
         return self._core.resources.redelivery_delay
 
     @redelivery_delay.setter
-    def redelivery_delay(self, value: float) -> None:
+    def redelivery_delay(self, value: Duration) -> None:
         self._core.resources.redelivery_delay = value
 
     # -- consumers, producers and temporary destinations ------------------------------------------------------------
@@ -259,9 +260,9 @@ class Session:
         *,
         persistent: bool = True,
         priority: int = 4,
-        time_to_live: float | None = None,
-        delivery_delay: float = 0.0,
-        send_timeout: float | None = None,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration = 0.0,
+        send_timeout: Duration | None = None,
     ) -> MessageProducer:
         """Create a producer with defaults for the messages that it sends.
 

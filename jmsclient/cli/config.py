@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from difflib import get_close_matches
 from typing import Any
 
 import click
@@ -18,7 +17,12 @@ from jmsclient.cli.output import echo, print_json_lines, print_table, table_opti
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
+from jmsclient.settings import (
+    SETTINGS,
+    LayeredSettings,
+    read_settings,
+    unknown_variables,
+)
 from jmsclient.transport.redaction import HIDDEN, redact
 from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables
@@ -48,7 +52,8 @@ def config(address: str | None, form: str, **flags: object) -> None:
         print_table(("setting", "value", "from"), map(_cells, rows))
     for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
         echo(f"jmsclient: {warning}", err=True)
-    _warn_of_unknown_variables()
+    for warning in unknown_variables():
+        echo(f"jmsclient: {warning}", err=True)
 
 
 def overridden_by_code(worker: Worker) -> list[str]:
@@ -132,11 +137,3 @@ def _display_value(name: str, value: object) -> object:
 def masked_url(url: str) -> str:
     """Return a connection string with everything that may be a secret hidden."""
     return redact(url)
-
-
-def _warn_of_unknown_variables() -> None:
-    known_variables = [*VARIABLES.values(), CONFIG_VARIABLE, "JMSCLIENT_JVM_OPTIONS"]
-    for variable in sorted(os.environ):
-        if variable.startswith(PREFIX) and variable not in known_variables and not variable.startswith(TABLE_PREFIXES):
-            suggestions = get_close_matches(variable, known_variables, 1, cutoff=0.85)
-            echo(f"jmsclient: {variable} is not a setting" + (f"; did you mean {suggestions[0]}?" if suggestions else ""), err=True)

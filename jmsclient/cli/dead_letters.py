@@ -174,6 +174,7 @@ def selection_options(command: Any) -> Any:
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
 @click.option("--delay", metavar="SECONDS", default="0", callback=read_seconds, help="Delivery delay.")
 @click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first.")
+@click.option("--yes", is_flag=True, expose_value=False, help="Has no effect, because this command does not ask.")
 def retry(
     ids: tuple[str, ...],
     *,

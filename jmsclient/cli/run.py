@@ -20,7 +20,7 @@ from jmsclient.cli.run_http import TERMINAL_TOKEN_VARIABLE, serve_http
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.errors import importing_extra
 from jmsclient.events import logger_of
-from jmsclient.settings import read_settings
+from jmsclient.settings import read_settings, unknown_variables
 from jmsclient.supervisor.assignment import Assignment, take_assignment
 from jmsclient.supervisor.child import ChildCommand, terminate_on_stop_request
 from jmsclient.supervisor.control import pass_to_parent
@@ -52,7 +52,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
-    for warning in overridden_by_code(worker):
+    for warning in (*unknown_variables(), *overridden_by_code(worker)):
         logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):

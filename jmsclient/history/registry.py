@@ -7,6 +7,7 @@ from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Any
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
 from jmsclient.options import check_key_part
@@ -22,7 +23,7 @@ URL_FORMS = (
 )
 
 
-def open_history(url: str, *, namespace: str | None = None, operation_timeout: float = OPERATION_TIMEOUT) -> DocumentHistory:
+def open_history(url: str, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> DocumentHistory:
     """Open a history. Thread-safe. A server is not contacted until the first use.
 
     Args:
@@ -37,7 +38,7 @@ def open_history(url: str, *, namespace: str | None = None, operation_timeout: f
         ConfigurationError: An argument is invalid, or the store's package is not installed.
         StoreError: The file is unusable. It is left unchanged.
     """
-    history = _open(url, "default" if namespace is None else namespace, operation_timeout)
+    history = _open(url, "default" if namespace is None else namespace, to_seconds(operation_timeout))
     history.explicit_namespace = namespace is not None
     return history
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Unpack
 
+from jmsclient.clock import Duration
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
@@ -30,7 +31,7 @@ def connect(
     username: str | None = None,
     password: str | Callable[[], str] | None = None,
     start: bool = True,
-    request_timeout: float = 30.0,
+    request_timeout: Duration = 30.0,
     options: ConnectionOptions | None = None,
 ) -> Connection:
     """Connect to a broker.
@@ -135,7 +136,7 @@ class Connection:
     def exception_listener(self, listener: Callable[[Exception], object] | None) -> None:
         self._core.exception_listener = listener
 
-    def create_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, *, redelivery_delay: float = 0.0) -> Session:
+    def create_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, *, redelivery_delay: Duration = 0.0) -> Session:
         """Create a session.
 
         Args:
@@ -152,7 +153,7 @@ class Connection:
         """
         return self._open_session(Session, acknowledge, redelivery_delay)
 
-    def _open_session(self, kind: type[Session], acknowledge: AcknowledgeMode, redelivery_delay: float) -> Session:
+    def _open_session(self, kind: type[Session], acknowledge: AcknowledgeMode, redelivery_delay: Duration) -> Session:
         return kind(self._core.open_session(acknowledge, redelivery_delay), self)
 
     def send(self, destination: str | Destination, body: object, **arguments: Unpack[SendArguments]) -> str:
@@ -172,7 +173,7 @@ class Connection:
         return self._core.send(destination, body, arguments, self._core.request_timeout)
 
     def request(
-        self, destination: str | Destination, body: object, *, timeout: float = 30.0, **arguments: Unpack[RequestArguments]
+        self, destination: str | Destination, body: object, *, timeout: Duration = 30.0, **arguments: Unpack[RequestArguments]
     ) -> Message:
         """Send a request and wait for its reply. Any number of threads may call this at once.
 
@@ -201,7 +202,7 @@ class Connection:
         """
         self._core.start()
 
-    def stop(self, timeout: float | None = 30.0) -> None:
+    def stop(self, timeout: Duration | None = 30.0) -> None:
         """Pause message delivery until `start`. Buffered messages stay buffered.
 
         Args:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import cast
 
-from jmsclient.clock import checked_timeout
+from jmsclient.clock import Duration, checked_timeout
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.jms.core.closing import PER_CALL, Timeout
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
@@ -56,7 +56,7 @@ class MessageConsumer:
     def listener(self, listener: MessageListener | None) -> None:
         self._core.set_listener(listener)
 
-    def receive(self, timeout: float | None = None) -> Message | None:
+    def receive(self, timeout: Duration | None = None) -> Message | None:
         """Receive the next message. In AUTO mode, this also acknowledges it.
 
         Args:
@@ -103,7 +103,7 @@ class MessageConsumer:
         return self.receive(0.0)
 
     # JMS also names this parameter `type`.
-    def receive_body(self, type: type[B], timeout: float | None = None) -> B | None:  # noqa: A002
+    def receive_body(self, type: type[B], timeout: Duration | None = None) -> B | None:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 
         Args:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from types import TracebackType
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import mark_as_sent
@@ -57,8 +58,8 @@ class MessageProducer:
         return self._core.send_timeout
 
     @send_timeout.setter
-    def send_timeout(self, value: float) -> None:
-        self._core.send_timeout = value
+    def send_timeout(self, value: Duration) -> None:
+        self._core.send_timeout = to_seconds(value)
 
     def send(
         self,
@@ -74,8 +75,8 @@ class MessageProducer:
         content_encoding: str | None = None,
         persistent: bool | None = None,
         priority: int | None = None,
-        time_to_live: float | None = None,
-        delivery_delay: float | None = None,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration | None = None,
     ) -> str:
         """Send a message and wait for the broker's confirmation. Arguments override the message's and the producer's values.
 

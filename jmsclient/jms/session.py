@@ -5,6 +5,7 @@ from __future__ import annotations
 import weakref
 from types import TracebackType
 
+from jmsclient.clock import Duration
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsclient.jms.browser import QueueBrowser
@@ -71,7 +72,7 @@ class Session:
         return self._core.resources.redelivery_delay
 
     @redelivery_delay.setter
-    def redelivery_delay(self, value: float) -> None:
+    def redelivery_delay(self, value: Duration) -> None:
         self._core.resources.redelivery_delay = value
 
     # -- consumers ----------------------------------------------------------------------------------------------------
@@ -271,9 +272,9 @@ class Session:
         *,
         persistent: bool = True,
         priority: int = 4,
-        time_to_live: float | None = None,
-        delivery_delay: float = 0.0,
-        send_timeout: float | None = None,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration = 0.0,
+        send_timeout: Duration | None = None,
     ) -> MessageProducer:
         """Create a producer with defaults for the messages that it sends.
 

@@ -11,6 +11,7 @@ import re
 import struct
 from collections.abc import Mapping
 from decimal import Decimal
+from enum import Enum
 from typing import Any, ClassVar, Self, TypeAlias, TypeVar
 from uuid import UUID
 
@@ -141,6 +142,20 @@ def checked_property(name: object, value: object) -> PropertyValue:
     if name == DELIVERY_COUNT:
         raise MessageFormatError(f"property name {name!r}: the broker sets it when it delivers the message")
     return checked_scalar(value, f"property {name!r}")
+
+
+def header_text(value: object) -> str | None:
+    """Convert a header's value, such as a UUID, a number or an enum member, to the text that every broker can carry."""
+    if isinstance(value, Enum):
+        value = value.value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value).decode(errors="backslashreplace")
+    return None if value is None else str.__str__(value) if isinstance(value, str) else str(value)
+
+
+def correlation_text(value: object) -> str | None:
+    """Convert a correlation id like `header_text`. Bytes get the form in which a binary AMQP id is received."""
+    return f"ID:AMQP_BINARY:{value.hex().upper()}" if isinstance(value, bytes | bytearray | memoryview) else header_text(value)
 
 
 def checked_properties(properties: Mapping[str, PropertyValue] | None) -> dict[str, PropertyValue] | None:

@@ -28,7 +28,17 @@ from jmsclient.message.content import (
     copy_body,
     kind_of,
 )
-from jmsclient.message.conversion import DELIVERY_COUNT, Int, PropertyValue, V, checked_properties, checked_property, convert
+from jmsclient.message.conversion import (
+    DELIVERY_COUNT,
+    Int,
+    PropertyValue,
+    V,
+    checked_properties,
+    checked_property,
+    convert,
+    correlation_text,
+    header_text,
+)
 from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
 from jmsclient.message.json_text import from_json, json_type
 from jmsclient.message.typed_bodies import convert_content, converter
@@ -108,9 +118,11 @@ class Message:
             body=content,
             content_type=inferred_type,
             properties=checked_properties(properties),
-            correlation_id=correlation_id,
+            correlation_id=correlation_id
+            if correlation_id is None or correlation_id.__class__ is str
+            else correlation_text(correlation_id),
             reply_to=None if reply_to is None else parse_destination(reply_to).route,
-            type=type,
+            type=type if type is None or type.__class__ is str else header_text(type),
         )
         if content_type is not None or content_encoding is not None:
             writable.set_content_headers(content_type, content_encoding)
@@ -265,7 +277,7 @@ class Message:
 
     @correlation_id.setter
     def correlation_id(self, value: str | None) -> None:
-        self._writable_content().correlation_id = value
+        self._writable_content().correlation_id = correlation_text(value)
 
     @property
     def reply_to(self) -> Destination | None:
@@ -290,7 +302,7 @@ class Message:
 
     @type.setter  # noqa: A003  # named after the JMS header
     def type(self, value: str | None) -> None:
-        self._writable_content().type = value
+        self._writable_content().type = header_text(value)
 
     @property
     def persistent(self) -> bool:

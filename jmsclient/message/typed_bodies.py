@@ -31,6 +31,8 @@ def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
         ConfigurationError: The annotations of a dataclass or TypedDict cannot be resolved.
     """
     hint = resolve_alias(hint)
+    if hint in (dict[str, Any], dict[str, object]):  # these have nothing to check
+        hint = dict
     if hint in (str, bytes, dict):
         return lambda body: _to_builtin(body, hint)
     plan = FieldPlan(_model_converter, [] if problems is None else problems)

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any, TypedDict
 from uuid import uuid4
 
-from jmsclient.clock import SYSTEM_CLOCK, Clock
+from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
 from jmsclient.errors import InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
@@ -54,9 +54,9 @@ class MessageOptions(TypedDict, total=False):
     content_encoding: str | None
     persistent: bool | None
     priority: int | None
-    time_to_live: float | None
+    time_to_live: Duration | None
     """The time to live in seconds, counted from when the relay sends the message, and so from after any delay."""
-    delivery_delay: float | None
+    delivery_delay: Duration | None
     """The delivery delay in seconds, counted from when the message is stored. The relay keeps the message until then."""
 
 

@@ -6,7 +6,7 @@ import secrets
 from types import TracebackType
 from typing import Any, Protocol, Self
 
-from jmsclient.clock import SYSTEM_CLOCK, Clock, Wakeup, checked_timeout
+from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration, Wakeup, checked_timeout
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.jms.sending.outgoing import MessageIds, build_content, with_overrides
@@ -62,7 +62,9 @@ class TestBroker:
 
     __test__ = False  # keeps pytest from collecting this class because of its name
 
-    def __init__(self, worker: Worker | Startable | None = None, *, url: str | None = None, request_timeout: float = 30.0) -> None:
+    def __init__(
+        self, worker: Worker | Startable | None = None, *, url: str | None = None, request_timeout: Duration = 30.0
+    ) -> None:
         self.url = url or f"embedded:test-{secrets.token_hex(8)}?private=yes"
         """The broker's URL."""
         self._worker = worker
@@ -141,8 +143,8 @@ class TestBroker:
         content_encoding: str | None = None,
         persistent: bool = True,
         priority: int = 4,
-        time_to_live: float | None = None,
-        delivery_delay: float = 0.0,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration = 0.0,
     ) -> str:
         """Send a message and wait for its confirmation.
 
@@ -198,7 +200,7 @@ class TestBroker:
             sender.close(self._deadline)
         return receipt.message_id
 
-    def receive(self, destination: str | Destination, timeout: float | None = 5.0) -> Message | None:
+    def receive(self, destination: str | Destination, timeout: Duration | None = 5.0) -> Message | None:
         """Receive and acknowledge a queue's next message.
 
         Args:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 
-from jmsclient.clock import MAX_WAIT, Clock, Wakeup
+from jmsclient.clock import MAX_WAIT, Clock, Duration, Wakeup, to_seconds
 
 POLL_INTERVAL = 0.001
 """Seconds of real time between a waiting thread's checks of the clock."""
@@ -47,7 +47,7 @@ class ManualClock(Clock):
     def wakeup(self) -> Wakeup:
         return ManualWakeup(self)
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Duration) -> None:
         """Advance both clocks.
 
         Args:
@@ -56,20 +56,21 @@ class ManualClock(Clock):
         Raises:
             ValueError: `seconds` is negative or NaN.
         """
+        seconds = to_seconds(seconds)
         if not seconds >= 0:
             raise ValueError(f"advance({seconds!r}): expected seconds >= 0; jump_wall moves the wall clock back")
         with self._lock:
             self._monotonic += seconds
             self._wall += seconds
 
-    def jump_wall(self, seconds: float) -> None:
+    def jump_wall(self, seconds: Duration) -> None:
         """Adjust only the wall clock.
 
         Args:
             seconds: The offset, which may be negative.
         """
         with self._lock:
-            self._wall += seconds
+            self._wall += to_seconds(seconds)
 
     @property
     def waiters(self) -> int:

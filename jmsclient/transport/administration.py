@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
@@ -368,14 +369,14 @@ class Administration(ABC):
         bytes_threshold_low: int = -1,
         messages_threshold_high: int = -1,
         messages_threshold_low: int = -1,
-        redelivery_delay: float = -1.0,
+        redelivery_delay: Duration = -1.0,
         redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
+        redelivery_delay_maximum: Duration | None = None,
         redelivery_limit: int | None = None,
         error_destination: str | None = "DLQ",
         expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
+        time_to_deliver_override: Duration = -1.0,
+        time_to_live_override: Duration = -1.0,
         priority_override: int = -1,
         delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
         unit_of_order: str | None = None,
@@ -425,14 +426,14 @@ class Administration(ABC):
         bytes_maximum: int = -1,
         messages_maximum: int = -1,
         quota: str | None = None,
-        redelivery_delay: float = -1.0,
+        redelivery_delay: Duration = -1.0,
         redelivery_multiplier: float = 1.0,
-        redelivery_delay_maximum: float | None = None,
+        redelivery_delay_maximum: Duration | None = None,
         redelivery_limit: int | None = None,
         error_destination: str | None = "DLQ",
         expiration_policy: ExpirationPolicy = "discard",
-        time_to_deliver_override: float = -1.0,
-        time_to_live_override: float = -1.0,
+        time_to_deliver_override: Duration = -1.0,
+        time_to_live_override: Duration = -1.0,
         priority_override: int = -1,
         delivery_mode_override: Literal["persistent", "non_persistent"] | None = None,
         default_read_ahead: DefaultReadAhead | str = DefaultReadAhead.NO,
@@ -521,7 +522,7 @@ def checked_target(source: Destination, target: str | Destination) -> Queue:
 
 
 def _destination_settings(arguments: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in arguments.items() if name not in ("self", "name")}
+    return {name: to_seconds(value) for name, value in arguments.items() if name not in ("self", "name")}
 
 
 if not TYPE_CHECKING:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -43,6 +44,18 @@ def with_current_password(endpoint: Endpoint, deadline: float | None) -> Endpoin
     if not result.wait_until(SYSTEM_CLOCK.deadline(endpoint.clock.remaining(deadline))):
         raise RequestTimeoutError(f"the password function for {endpoint} did not return within request_timeout")
     return replace(endpoint, password=result.wait(None))
+
+
+@contextmanager
+def explaining_password(endpoint: Endpoint) -> Iterator[None]:
+    """Add a hint to a refused login if the password has white space at an end. It is not stripped, because it may be meant."""
+    try:
+        yield
+    except ConfigurationError as error:
+        password = endpoint.password or ""
+        if password != password.strip() and "password" in str(error):
+            raise ConfigurationError(f"{error}; the password starts or ends with white space, so check its file") from error
+        raise
 
 
 def _call(function: Callable[[], object]) -> str:

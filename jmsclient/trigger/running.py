@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
-from jmsclient.clock import Clock
+from jmsclient.clock import Clock, Duration
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.destination import Topic, display_name
@@ -373,7 +373,7 @@ class RunningTrigger:
             stuck_calls=self._stuck_calls,
         )
 
-    def disable(self, grace: float = 3.0, actor: str = "application") -> int:
+    def disable(self, grace: Duration = 3.0, actor: str = "application") -> int:
         """Close the trigger's consumer, which requeues its buffered and running messages. Idempotent.
 
         Unfinished handlers keep their leases and may complete, so the redelivered copies do not run twice.
@@ -388,7 +388,7 @@ class RunningTrigger:
         Raises:
             ConfigurationError: An argument is invalid.
         """
-        check_seconds("grace", grace)
+        grace = check_seconds("grace", grace)
         with self._state_lock:
             if self._disabled or self._is_closing:
                 return 0

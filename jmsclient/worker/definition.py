@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypedDict, Unpack
 
+from jmsclient.clock import Seconds
 from jmsclient.destination import Destination
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.options import (
@@ -24,7 +25,7 @@ from jmsclient.trigger.middleware import Middleware
 
 
 class TriggerSettings(TypedDict, total=False):
-    """The keyword arguments of `Worker.trigger` and `Worker.join`. Each may be left out; times are seconds."""
+    """The keyword arguments of `Worker.trigger` and `Worker.join`. Each may be left out; times are seconds or `timedelta`s."""
 
     name: str | None
     """The trigger's id in the history. Keep it stable, because entries under another name are not found. Default: the trigger's
@@ -59,9 +60,9 @@ class TriggerSettings(TypedDict, total=False):
     """The behaviour while the history is down. "suspend" (default) pauses until it recovers, "run" decides as if there were no
     history, "in_doubt" treats messages as In Doubt, and "resolver" calls the resolver for each.
     """
-    history_ttl: float
+    history_ttl: Seconds
     """How long the history remembers a message. Default: one day."""
-    lease: float
+    lease: Seconds
     """How long a claim lasts after its worker stops renewing it. Default: 30."""
     micro_batch: int
     """The number of messages claimed at once per handler. A crash can leave that many In Doubt. Default: 1."""
@@ -87,12 +88,12 @@ class TriggerSettings(TypedDict, total=False):
     """The maximum number of messages per handler call. Above 1, the handler takes a list, such as `list[Order]`. An exception fails
     the whole batch, but a message with an invalid body fails alone. Default: 1.
     """
-    batch_wait: float
+    batch_wait: Seconds
     """How long to wait for a batch to fill. Default: 0."""
     id_from: str | Callable[..., Any] | None
     """The business key for duplicate detection: a JMESPath expression such as "body.order_id", or a function of the message or its
     body. Default: the `uuid` property, else the message id."""
-    timeout: float | None
+    timeout: Seconds | None
     """The time limit for one handler call. After it, an async handler is cancelled, and the message of a plain handler becomes In
     Doubt. Default: None.
     """
@@ -111,7 +112,7 @@ class TriggerSettings(TypedDict, total=False):
     """Less common settings."""
     max_retries: int
     """Deprecated: use `retry`. The number of retries after a TransientError. Default: 0."""
-    retry_interval: float
+    retry_interval: Seconds
     """Deprecated: use `retry`. The seconds between the retries of `max_retries`. Default: 10."""
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any, TypeVar, cast
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.destination import Destination, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, TransientError
 from jmsclient.history.contract import DocumentHistory
@@ -37,7 +38,7 @@ def _convert_deprecated_retry(settings: dict[str, Any]) -> None:
         raise ConfigurationError("retry= cannot be combined with max_retries= or retry_interval=: use only retry=Retry(…)")
     times, interval = settings.pop("max_retries", 0), settings.pop("retry_interval", 10.0)
     check_count("max_retries", times)
-    check_seconds("retry_interval", interval)
+    interval = check_seconds("retry_interval", interval)
     settings["retry"] = Retry(times, on=(TransientError,), first=interval, factor=1)
     replacement = f"retry=Retry({times}, on=(TransientError,), first={interval}, factor=1)"
     warnings.warn(f"max_retries= and retry_interval= are deprecated: use {replacement}", DeprecationWarning, stacklevel=5)
@@ -145,10 +146,12 @@ class TriggerRegistry:
         destinations: Sequence[str | Destination],
         kind: JoinKind,
         activation: Activation,
-        expires: float,
+        expires: Duration,
         settings: TriggerSettings,
     ) -> Callable[[Function], Function]:
         """Return the decorator of `Worker.join`."""
+        if isinstance(destinations, str | Destination):
+            raise ConfigurationError(f"destinations={destinations!r}: a join needs a list of two or more")
         spec = JoinSpec(kind=kind, destinations=tuple(map(parse_destination, destinations)), activation=activation, expires=expires)
         addresses = ",".join(destination.address for destination in spec.destinations)
         return self._decorator("join", f"{kind}:{addresses}", {**settings}, destination=spec.destinations[0], join=spec)
@@ -163,6 +166,7 @@ class TriggerRegistry:
             suggestions = ["retry"] if "retr" in unknown else get_close_matches(unknown, TriggerSettings.__annotations__, 1)
             hint = f"; did you mean {suggestions[0]}=?" if suggestions else ""
             raise TypeError(f"{method_name}() has no setting {unknown}={hint}")
+        settings = {key: to_seconds(value) for key, value in settings.items()}
         has_default_name = settings.get("name") is None
         name = settings["name"] = default_name if has_default_name else settings["name"]
         self._check_names([name])

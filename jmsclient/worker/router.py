@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Unpack
 
+from jmsclient.clock import Duration
 from jmsclient.destination import Destination
 from jmsclient.errors import ConfigurationError
 from jmsclient.trigger.declaration.joins import Activation, JoinKind
@@ -44,7 +45,7 @@ class Router:
         destinations: Sequence[str | Destination],
         kind: JoinKind,
         activation: Activation,
-        expires: float = 86400.0,
+        expires: Duration = 86400.0,
         **settings: Unpack[TriggerSettings],
     ) -> Callable[[Function], Function]:
         """Declare the decorated function as the handler of messages from several destinations, as `Worker.join` does.

@@ -12,7 +12,16 @@ from typing import Any, get_type_hints
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError
 from jmsclient.jms.settings.destinations import DestinationSettings
-from jmsclient.jms.settings.tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
+from jmsclient.jms.settings.tables import (
+    TableValue,
+    ValueParser,
+    check_not_boolean,
+    in_test,
+    matching,
+    plain_parsers,
+    read_tables,
+    with_defaults,
+)
 from jmsclient.message import Message
 from jmsclient.options import Retry, TriggerOptions
 from jmsclient.settings import SETTINGS, TEST_HISTORY_URL, SettingsSource
@@ -43,7 +52,8 @@ def _parsers() -> dict[str, ValueParser]:
         **plain_parsers(annotations),
         "history": _parse_history,
         "subscription": _parse_subscription,
-        "error_destination": parse_destination,
+        "error_destination": lambda text: None if text.lower() == "false" else parse_destination(check_not_boolean(text)),
+        "id_from": lambda text: None if text.lower() == "false" else check_not_boolean(text),
         "concurrency": SETTINGS["concurrency"].parse,
     }
 

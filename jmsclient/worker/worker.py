@@ -19,6 +19,7 @@ from functools import cached_property
 from types import EllipsisType, TracebackType
 from typing import Any, Self, Unpack
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination
 from jmsclient.errors import (
@@ -77,7 +78,7 @@ class Worker:
         *,
         name: str | None = None,
         history: str | DocumentHistory | EllipsisType | None = ...,
-        grace: float | None = None,
+        grace: Duration | None = None,
         lifespan: Callable[[Worker], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
         middleware: Sequence[Middleware] = (),
         outbox: Outbox | None = None,
@@ -87,7 +88,7 @@ class Worker:
             url,
             name=name,
             history=history,
-            grace=grace,
+            grace=to_seconds(grace),
             lifespan=None if lifespan is None else lambda: lifespan(self),
             outbox=outbox,
             options=options,
@@ -124,7 +125,7 @@ class Worker:
         destinations: Sequence[str | Destination],
         kind: JoinKind,
         activation: Activation,
-        expires: float = 86400.0,
+        expires: Duration = 86400.0,
         **settings: Unpack[TriggerSettings],
     ) -> Callable[[Function], Function]:
         """Declare the decorated function as the handler of messages from several destinations.
@@ -223,7 +224,7 @@ class Worker:
         self._run = run = self._new_run(thread=None)
         run.start()
 
-    def stop(self, timeout: float | None = None) -> StopReport:
+    def stop(self, timeout: Duration | None = None) -> StopReport:
         """Stop gracefully: finish running handlers, release buffered messages and close everything. Idempotent.
 
         Read ahead messages are handled first, because the broker cannot redeliver them. Any left at the timeout are logged. If
@@ -246,7 +247,7 @@ class Worker:
         if any(trigger.in_handler for trigger in list(run.triggers.values())):
             raise IllegalStateError("stop() waits for running handlers, so a handler cannot call it: call request_stop()")
         if run.thread in (None, get_ident()):
-            return run.stop(timeout)
+            return run.stop(to_seconds(timeout))
         self.request_stop(timeout)
         return run.join()
 
@@ -265,7 +266,7 @@ class Worker:
         """
         return self._run_until_stopped(lambda: None)
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until a stop is requested or the connection is permanently lost.
 
         Args:
@@ -274,16 +275,16 @@ class Worker:
         Returns:
             False if the timeout expired.
         """
-        return self._run.wait(timeout)
+        return self._run.wait(to_seconds(timeout))
 
-    def request_stop(self, grace: float | None = None) -> None:
+    def request_stop(self, grace: Duration | None = None) -> None:
         """Ask the worker to stop, without waiting. Safe in any thread and in signal handlers.
 
         Args:
             grace: Seconds that handlers get, by default the worker's `grace`. A later call can shorten it. 0 discards read
                 ahead messages.
         """
-        self._run.request_stop(grace)
+        self._run.request_stop(to_seconds(grace))
 
     def __enter__(self) -> Self:
         self.start()

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 import redis
 
+from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
@@ -97,7 +98,7 @@ class RedisHistory(DocumentHistory):
         display_name: str = "redis",
         confirm: ConfirmPolicy | None = None,
         compact: bool = False,
-        operation_timeout: float = OPERATION_TIMEOUT,
+        operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
         if isinstance(client, redis.RedisCluster):
@@ -106,7 +107,7 @@ class RedisHistory(DocumentHistory):
         self._connections = ConnectionManager(self._servers)
         self._keys = KeyLayout(namespace, is_cluster=self._servers.is_cluster)
         self._display_name = display_name
-        self._confirmation = WriteConfirmation(confirm or ConfirmPolicy(), display_name, operation_timeout)
+        self._confirmation = WriteConfirmation(confirm or ConfirmPolicy(), display_name, to_seconds(operation_timeout))
         self._runner = ScriptRunner(self._connections, self._confirmation)
         self._eviction = EvictionCheck(self._connections, display_name)
         self._persistence = PersistenceCheck(self._connections, display_name)
@@ -121,9 +122,9 @@ class RedisHistory(DocumentHistory):
         self.outbox = RedisOutbox(namespace, self._evaluate, self._scan, self._existing)
 
     @classmethod
-    def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: float = OPERATION_TIMEOUT) -> RedisHistory:
+    def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> RedisHistory:
         """Create a history for a Redis URL. It connects at first use. Raises ConfigurationError, without secrets."""
-        address = parse_address(url, operation_timeout)
+        address = parse_address(url, to_seconds(operation_timeout))
         return cls(
             open_servers(address),
             namespace=namespace,

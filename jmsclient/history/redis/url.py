@@ -5,7 +5,9 @@ A URL cannot enable client retries (TR-39) or response decoding, or change the t
 
 from __future__ import annotations
 
+import os
 import re
+import ssl
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit, urlunsplit
@@ -115,6 +117,7 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     settings: dict[str, Any] = dict(parse_url(single_server_url))  # type: ignore[no-untyped-call,unused-ignore]
     settings = _with_enforced_settings(settings, operation_timeout)
     _validate_settings(settings)
+    _check_tls_files(settings)
     if kind:
         settings.pop("host", None)
         settings.pop("port", None)
@@ -180,3 +183,15 @@ def _validate_settings(settings: dict[str, Any]) -> None:
             "the Redis history's URL has an unknown option; expected compact, confirm, sentinel_username, sentinel_password "
             "or one of redis-py's, with passwords percent-encoded"
         ) from None
+
+
+def _check_tls_files(settings: dict[str, Any]) -> None:
+    """Check the TLS files now, because redis-py reports a bad one like a server that is down."""
+    for option in ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile"):
+        if (path := settings.get(option)) and not os.access(path, os.R_OK):
+            raise ConfigurationError(f"the Redis history's {option}={path!r} does not exist or cannot be read")
+    if path := settings.get("ssl_ca_certs"):
+        try:
+            ssl.create_default_context(cafile=path)
+        except OSError as error:
+            raise ConfigurationError(f"the Redis history's ssl_ca_certs={path!r} is not a PEM file of certificates") from error

@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from jmsclient.clock import Clock, checked_timeout
+from jmsclient.clock import Clock, Duration, checked_timeout
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 
@@ -27,7 +27,7 @@ class PerCall:
 
 PER_CALL = PerCall()
 """The default `timeout` of a close. With it, the close keeps waiting for as long as the listener makes progress (RA-19)."""
-Timeout = float | PerCall | None
+Timeout = Duration | PerCall | None
 
 
 class CloseLimit:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 
-from jmsclient.clock import SYSTEM_CLOCK, Clock, earlier
+from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration, earlier, to_seconds
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import CloseTimeout, ConfigurationError, ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit, logger_of
@@ -78,11 +78,11 @@ def open_connection(
     username: str | None,
     password: str | Callable[[], str] | None,
     start: bool,
-    request_timeout: float,
+    request_timeout: Duration,
     options: ConnectionOptions | None,
 ) -> ConnectionCore:
     """Validate the arguments of `jmsclient.connect`, and connect."""
-    check_seconds("request_timeout", request_timeout, minimum=0.001)
+    request_timeout = check_seconds("request_timeout", request_timeout, minimum=0.001)
     if client_id is not None and not (isinstance(client_id, str) and client_id.strip()):
         raise ConfigurationError(f"client_id={client_id!r}: expected a non-empty string, or None")
     urls = parse_failover_urls(url or default_url(), username=username, password=password, client_id=client_id)
@@ -178,12 +178,12 @@ class ConnectionCore(Context):
         """The open sessions that have not been garbage collected (RA-25)."""
         return tuple(session for ref in self._session_refs if (session := ref()) is not None)
 
-    def open_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0) -> SessionCore:
+    def open_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: Duration = 0.0) -> SessionCore:
         """Open and register a session."""
         self.check_open()
         # Wait on this thread, so that an outage does not block the background executor.
         self.transport.ready(self._request_deadline())
-        return self.background.call_shielded(lambda: self._open_session(acknowledge, redelivery_delay))
+        return self.background.call_shielded(lambda: self._open_session(acknowledge, to_seconds(redelivery_delay)))
 
     def _open_session(self, acknowledge: AcknowledgeMode, redelivery_delay: float) -> SessionCore:
         session = SessionCore(self, acknowledge, redelivery_delay=redelivery_delay)
@@ -234,9 +234,9 @@ class ConnectionCore(Context):
     def _open_pooled(self) -> PooledProducers:
         return PooledProducers(self.open_session())
 
-    def request(self, destination: str | Destination, body: object, timeout: float, arguments: RequestArguments) -> Message:
+    def request(self, destination: str | Destination, body: object, timeout: Duration, arguments: RequestArguments) -> Message:
         """Send a request on a pooled session, and block until its reply arrives."""
-        check_seconds("timeout", timeout, minimum=0.001)
+        timeout = check_seconds("timeout", timeout, minimum=0.001)
         target, deadline = parse_destination(destination), SYSTEM_CLOCK.monotonic() + timeout
         self.check_open()
         self.transport.ready(self.clock.deadline(timeout))
@@ -270,11 +270,11 @@ class ConnectionCore(Context):
         for session in self.sessions:
             session.update_delivery()
 
-    def stop(self, timeout: float | None) -> None:
+    def stop(self, timeout: Duration | None) -> None:
         """Pause message delivery, and wait for running listeners."""
         self.check_open()
         self.started = False
-        deadline = self.clock.deadline(timeout)
+        deadline = self.clock.deadline(to_seconds(timeout))
         for session in self.sessions:
             session.stop_delivery(deadline)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from jmsclient.clock import Clock, Wakeup
+from jmsclient.clock import Clock, Duration, Wakeup
 from jmsclient.errors import CloseTimeout, JmsClientError, RequestTimeoutError, UnsupportedFeatureError
 from jmsclient.jms.core.closing import CLOSE_SLACK
 from jmsclient.jms.core.context import Context
@@ -73,8 +73,8 @@ class SessionResources:
         return self._redelivery_delay
 
     @redelivery_delay.setter
-    def redelivery_delay(self, value: float) -> None:
-        check_seconds("redelivery_delay", value)
+    def redelivery_delay(self, value: Duration) -> None:
+        value = check_seconds("redelivery_delay", value)
         if value and self.transacted and not self.context.capabilities.delayed_release:
             raise UnsupportedFeatureError(
                 f"redelivery_delay={value!r}: this broker redelivers immediately after a TRANSACTED session rolls back; "

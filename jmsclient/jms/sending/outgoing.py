@@ -11,6 +11,7 @@ import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import cast
 
+from jmsclient.clock import Duration
 from jmsclient.destination import Destination, Persistence
 from jmsclient.errors import ConfigurationError
 from jmsclient.message import (
@@ -26,8 +27,10 @@ from jmsclient.message import (
 )
 from jmsclient.message.content import metadata_size
 from jmsclient.message.copy_rules import ORIGINAL_ID
+from jmsclient.message.json_text import has_fields
 from jmsclient.message.wire import WireDetails
 from jmsclient.options import check_seconds
+from jmsclient.url_parameters import parse_boolean
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
 _TEXT_BODY_TYPES = {str}
@@ -53,6 +56,23 @@ def checked_priority(priority: int) -> int:
     return priority
 
 
+def checked_persistent(persistent: object) -> bool:
+    """Return `persistent` as a boolean. Text, such as "false" from a variable, is parsed. Raises ConfigurationError."""
+    if persistent is False:
+        return False
+    value = parse_boolean(persistent) if isinstance(persistent, str) and persistent else bool(persistent)
+    if value is None:
+        raise ConfigurationError(f"persistent={persistent!r}: expected True or False")
+    return value
+
+
+def check_bodies(bodies: object) -> None:
+    """Raise ConfigurationError if `send_many` got one body, whose keys, characters or fields it would send as messages."""
+    is_iterable_model = has_fields(bodies) and hasattr(bodies, "model_dump") and not hasattr(bodies, "root")
+    if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | Message) or is_iterable_model:
+        raise ConfigurationError(f"send_many got one {type(bodies).__name__}: pass a list of bodies, or call send")
+
+
 class SendOptions:
     """The validated options for sending messages to one destination.
 
@@ -69,19 +89,18 @@ class SendOptions:
         *,
         persistent: bool = True,
         priority: int | None = None,
-        time_to_live: float | None = None,
-        delivery_delay: float = 0.0,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration = 0.0,
     ) -> None:
-        check_seconds("time_to_live", time_to_live, allow_none=True)
-        check_seconds("delivery_delay", delivery_delay)
+        self.time_to_live = check_seconds("time_to_live", time_to_live, allow_none=True)
+        self.delivery_delay = check_seconds("delivery_delay", delivery_delay)
+        persistent = persistent is True or checked_persistent(persistent)
         persistence = destination.persistence
         self.destination = destination
         self.address = destination.address
         self.route = destination.route if destination.queue_manager or destination.properties else self.address
         self.persistent = persistent if persistence in (Persistence.APP, Persistence.QDEF) else persistence is Persistence.PERS
         self.priority = DEFAULT_PRIORITY if priority is None else checked_priority(priority)
-        self.time_to_live = time_to_live
-        self.delivery_delay = delivery_delay
 
 
 def build_contents(bodies: Iterable[object], options: SendOptions, ids: MessageIds, now: float) -> list[PlainContent]:
@@ -150,8 +169,8 @@ def build_content(
     now: float,
     persistent: bool = True,
     priority: int | None = None,
-    time_to_live: float | None = None,
-    delivery_delay: float = 0.0,
+    time_to_live: Duration | None = None,
+    delivery_delay: Duration = 0.0,
 ) -> PlainContent:
     """Build the content of one outgoing message. `now` is the wall-clock time. `SendOptions` validates the other arguments."""
     options = SendOptions(

@@ -11,16 +11,25 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Duration
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination, Queue, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.session_core import SessionCore
-from jmsclient.jms.sending.outgoing import SendOptions, build_batch, build_contents, with_content_headers, with_overrides
+from jmsclient.jms.sending.outgoing import (
+    SendOptions,
+    build_batch,
+    build_contents,
+    check_bodies,
+    checked_persistent,
+    with_content_headers,
+    with_overrides,
+)
 from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
+from jmsclient.message.conversion import correlation_text, header_text
 from jmsclient.options import check_seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
 
@@ -45,9 +54,9 @@ class ProducerCore:
         *,
         persistent: bool = True,
         priority: int = DEFAULT_PRIORITY,
-        time_to_live: float | None = None,
-        delivery_delay: float = 0.0,
-        send_timeout: float | None = None,
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration = 0.0,
+        send_timeout: Duration | None = None,
     ) -> None:
         session.guard.check_alive()
         session.guard.check_owner(get_ident())
@@ -59,9 +68,9 @@ class ProducerCore:
         self._ids = context.message_ids
         self._senders: dict[str, Sender] = {}
         self.destination = None if destination is None else self._settings.resolve(parse_destination(destination))
-        check_seconds("send_timeout", send_timeout, allow_none=True)
+        send_timeout = check_seconds("send_timeout", send_timeout, allow_none=True)
         self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
-        self.persistent = persistent
+        self.persistent = checked_persistent(persistent)
         self.defaults = SendOptions(
             self.destination or _PLACEHOLDER_DESTINATION,
             persistent=persistent,
@@ -92,8 +101,8 @@ class ProducerCore:
         content_encoding: str | None,
         persistent: bool | None,
         priority: int | None,
-        time_to_live: float | None,
-        delivery_delay: float | None,
+        time_to_live: Duration | None,
+        delivery_delay: Duration | None,
     ) -> tuple[SendOptions, list[PlainContent]]:
         """Turn the arguments of `MessageProducer.send` into options and a list of one message."""
         if destination is None and persistent is None and priority is None and time_to_live is None and delivery_delay is None:
@@ -173,8 +182,8 @@ class ProducerCore:
         target: Destination,
         persistent: bool | None,
         priority: int | None,
-        time_to_live: float | None,
-        delivery_delay: float | None,
+        time_to_live: Duration | None,
+        delivery_delay: Duration | None,
     ) -> SendOptions:
         """Combine the arguments of one send with the producer's defaults."""
         defaults = self.defaults
@@ -227,6 +236,7 @@ class ProducerCore:
     def send_many(self, bodies: Iterable[object], content_type: str | None, content_encoding: str | None) -> list[str]:
         """Send in batches, pipelined if the sender allows it, and return the message ids."""
         options = self.options_for_batch()
+        check_bodies(bodies)
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
@@ -359,6 +369,10 @@ def _set_headers(
     type: str | None,  # noqa: A002
 ) -> None:
     content._properties = checked_properties(properties)
+    if correlation_id is not None and correlation_id.__class__ is not str:
+        correlation_id = correlation_text(correlation_id)
+    if type is not None and type.__class__ is not str:
+        type = header_text(type)  # noqa: A001
     content.correlation_id = correlation_id
     content.reply_to = None if reply_to is None else parse_destination(reply_to).route
     content.type = type

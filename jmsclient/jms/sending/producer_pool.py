@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypedDict
 
+from jmsclient.clock import Duration
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
 from jmsclient.jms.core.session_core import SessionCore
@@ -25,8 +26,8 @@ class RequestArguments(TypedDict, total=False):
     content_encoding: str | None
     persistent: bool | None
     priority: int | None
-    time_to_live: float | None
-    delivery_delay: float | None
+    time_to_live: Duration | None
+    delivery_delay: Duration | None
 
 
 class SendArguments(RequestArguments, total=False):

@@ -26,7 +26,7 @@ from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.receiving.consumer_factory import consumer_spec, open_consumer
 from jmsclient.jms.sending.producer_pool import RequestArguments, SendArguments
 from jmsclient.message import Message, PropertyValue
-from jmsclient.message.conversion import Int
+from jmsclient.message.conversion import Int, correlation_text
 from jmsclient.options import AcknowledgeMode, check_choice
 from jmsclient.transport.addresses import plain_destination
 from jmsclient.transport.capabilities import ReplyRule
@@ -57,7 +57,9 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
     destination = plain_destination(address, for_reply=True)
     arguments: SendArguments = {"persistent": request.persistent, **overrides}
     arguments["correlation_id"] = (
-        overrides.get("correlation_id") or _correlation_id(request, destination, rule) or _original_message_id(request)
+        correlation_text(overrides.get("correlation_id"))
+        or _correlation_id(request, destination, rule)
+        or _original_message_id(request)
     )
     if rule == "ibm_mq":
         body_properties = body.properties if isinstance(body, Message) else {}
@@ -162,7 +164,7 @@ class ReplyQueue:
         """
         if "reply_to" in overrides:
             raise ConfigurationError("request() sets reply_to itself; use send() to name your own reply queue")
-        key = overrides.get("correlation_id") or uuid4().hex
+        key = correlation_text(overrides.get("correlation_id")) or uuid4().hex
         defaults: SendArguments = {"persistent": False, "time_to_live": timeout if math.isfinite(timeout) else None}
         arguments: SendArguments = {**defaults, **overrides, "correlation_id": key, "reply_to": self._queue}
         properties = {**(body.properties if isinstance(body, Message) else {}), **(overrides.get("properties") or {})}

@@ -9,7 +9,16 @@ from typing import Any, get_type_hints
 
 from jmsclient.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, parse_destination
 from jmsclient.errors import ConfigurationError
-from jmsclient.jms.settings.tables import TableValue, ValueParser, in_test, matching, plain_parsers, read_tables, with_defaults
+from jmsclient.jms.settings.tables import (
+    TableValue,
+    ValueParser,
+    check_not_boolean,
+    in_test,
+    matching,
+    plain_parsers,
+    read_tables,
+    with_defaults,
+)
 from jmsclient.message import PlainContent
 from jmsclient.options import ConsumerOptions
 
@@ -18,7 +27,7 @@ _BUFFER_PARSERS = plain_parsers(get_type_hints(ConsumerOptions))
 
 
 def _parse_name(text: str) -> str:
-    parse_destination(text)
+    parse_destination(check_not_boolean(text))
     return text
 
 

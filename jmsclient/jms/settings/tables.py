@@ -93,6 +93,8 @@ def _plain_members(annotation: Any) -> Iterator[Any]:
 def _parse(members: list[Any], text: str) -> object:
     if bool in members and text.lower() in ("true", "false"):
         return text.lower() == "true"
+    if members == [str] and text.lower() == "false":
+        return None
     if str in members or text in members:
         return text
     for number in (int, float):
@@ -100,6 +102,13 @@ def _parse(members: list[Any], text: str) -> object:
             if number in members and number(text) >= 0:
                 return number(text)
     raise ValueError(f"expected {' or '.join(_TYPE_NAMES.get(member, member) for member in members)}, not {text!r}")
+
+
+def check_not_boolean(text: str) -> str:
+    """Return the text of a setting that names something. Raises ValueError for true and false."""
+    if text.lower() in ("true", "false"):
+        raise ValueError(f"expected a name, not {text.lower()}")
+    return text
 
 
 def _file_entries(section: str) -> Iterator[tuple[str, str, str, str]]:

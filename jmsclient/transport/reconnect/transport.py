@@ -21,7 +21,7 @@ from jmsclient.events import emit
 from jmsclient.message import Content
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import Endpoint, Transport, TransportListener, TransportSession
-from jmsclient.transport.credentials import with_current_password
+from jmsclient.transport.credentials import explaining_password, with_current_password
 from jmsclient.transport.failover import Backoff, FailoverUrls, ReconnectPolicy
 from jmsclient.transport.openings import OpeningGate, caused_disconnect
 from jmsclient.transport.reconnect.endpoints import EndpointOrder
@@ -62,7 +62,8 @@ def open_transport(urls: FailoverUrls, listener: TransportListener, *, deadline:
     """
     if urls.policy is None:
         endpoint = with_current_password(urls.endpoints[0], deadline)
-        return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=deadline)
+        with explaining_password(endpoint):
+            return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=deadline)
     transport = ReconnectingTransport(urls, urls.policy, listener, timeout)
     transport.open(deadline)
     return transport
@@ -306,9 +307,9 @@ class ReconnectingTransport(Transport):
             return earlier(deadline, self.clock.deadline(step_timeout))
 
         listener = _LossListener(self)
-        transport = find_backend(endpoint.scheme).connect(
-            with_current_password(endpoint, deadline), listener, deadline=step_deadline()
-        )
+        with_password = with_current_password(endpoint, deadline)
+        with explaining_password(with_password):
+            transport = find_backend(endpoint.scheme).connect(with_password, listener, deadline=step_deadline())
         self._endpoint_order.connected(endpoint, transport.backups)
         try:
             reopened = [session.reopen(transport, step_deadline) for session in self._sessions.copy()]

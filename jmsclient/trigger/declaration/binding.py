@@ -406,8 +406,8 @@ def takes_transaction(function: Callable[..., Any]) -> bool:
     """Return whether the handler has a parameter for a `HistoryTransaction` or a SQLAlchemy session (TR-36)."""
     try:
         return _takes_transaction(function)
-    except TypeError:  # the handler is not hashable, as an instance of a dataclass
-        return _takes_transaction.__wrapped__(function)
+    except TypeError:  # the handler is not hashable, as an instance of a dataclass, but its bound method is
+        return _takes_transaction(getattr(function, "__wrapped__", None) or called_function(function))
 
 
 @functools.lru_cache(maxsize=1024)

@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from typing import Any, Literal, cast
 from urllib.parse import unquote
 
+from jmsclient.clock import Seconds
 from jmsclient.destination import Destination, Topic
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Entry, split_frames
 from jmsclient.message import Body, Content, Message, MessageKind, PropertyValue
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
-from jmsclient.options import check_choice, check_seconds
+from jmsclient.options import check_choice, convert_seconds
 from jmsclient.system.fork import call_contained
 
 SET_SOURCE = "activation"
@@ -35,11 +36,11 @@ class JoinSpec:
     kind: JoinKind
     destinations: tuple[Destination, ...]
     activation: Activation
-    expires: float
+    expires: Seconds
 
     def __post_init__(self) -> None:
         check_choice("kind", self.kind, ("and", "or", "xor"))
-        check_seconds("expires", self.expires, minimum=0.001)
+        convert_seconds(self, "expires", minimum=0.001)
         if len(self.destinations) < 2 or len({destination.address for destination in self.destinations}) < len(self.destinations):
             raise ConfigurationError("destinations: a join needs two or more, without duplicates")
         if not callable(self.activation) and not (isinstance(self.activation, str) and self.activation):

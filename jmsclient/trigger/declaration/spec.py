@@ -30,7 +30,7 @@ from jmsclient.options import (
     TriggerOptions,
     check_choice,
     check_count,
-    check_seconds,
+    convert_seconds,
 )
 from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
@@ -119,8 +119,8 @@ class Declaration:
         for setting, value in (("transacted", self.transacted), ("ordered", self.ordered), ("outbox", self.outbox)):
             if not isinstance(value, bool):
                 raise ConfigurationError(f"{setting}={value!r}: expected True or False")
-        check_seconds("history_ttl", self.history_ttl, minimum=0.001)
-        check_seconds("lease", self.lease, minimum=0.001)
+        convert_seconds(self, "history_ttl", minimum=0.001)
+        convert_seconds(self, "lease", minimum=0.001)
         check_count("micro_batch", self.micro_batch, minimum=1)
         check_count("max_deliveries", self.max_deliveries, minimum=1)
         check_count("concurrency", self.concurrency, minimum=1)
@@ -151,8 +151,8 @@ class Declaration:
             )
 
     def _check_timing(self) -> None:
-        check_seconds("timeout", self.timeout, minimum=0.001, allow_none=True)
-        check_seconds("batch_wait", self.batch_wait)
+        convert_seconds(self, "timeout", minimum=0.001, allow_none=True)
+        convert_seconds(self, "batch_wait")
         if self.batch_wait and (self.batch == 1 or self.batch_wait == math.inf):
             raise ConfigurationError(
                 f"trigger {display_name(self.name)!r}: batch_wait={self.batch_wait:g} must be finite and needs batch= above 1"
