@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from jmsclient.deprecated import forward_deprecated_names
@@ -185,9 +186,9 @@ class TransientError(JmsClientError):
         retry_after: Seconds before the retry, instead of the policy's delay.
     """
 
-    retry_after: float | None = None  # the default for subclasses that do not call this constructor
+    retry_after: float | timedelta | None = None  # the default for subclasses that do not call this constructor
 
-    def __init__(self, text: str = "", retry_after: float | None = None) -> None:
+    def __init__(self, text: str = "", retry_after: float | timedelta | None = None) -> None:
         super().__init__(text, retry_after)
         self.retry_after = retry_after
 

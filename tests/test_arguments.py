@@ -99,7 +99,7 @@ def test_request_with_a_number_as_correlation_id_gets_its_reply(jms):
         connection.send(message.reply_to, "yes", correlation_id=message.correlation_id)
 
     with connect(jms.url) as connection:
-        connection.create_session().create_consumer("questions").set_message_listener(answer)
+        connection.create_session().create_consumer("questions").listener = answer
         assert connection.request("questions", "tea?", correlation_id=17, timeout=MINUTE).body == "yes"
 
 

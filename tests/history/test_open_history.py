@@ -85,6 +85,7 @@ def test_urls_are_shown_without_secrets() -> None:
         ("localhost/db?ssl_disabled=s3cret", "yes or no"),
         ("user:s3cret@localhost/db?ssl_verify_identity=true", "needs ssl_ca"),
         ("user:s3cret@localhost/db?ssl_ca=ca.pem&ssl_disabled=yes", "ssl_ca requires TLS"),
+        ("user:s3cret@localhost/db?ssl_ca=absent.pem", "ssl_ca does not exist"),
     ],
 )
 def test_invalid_mysql_url_is_explained_without_its_password(rest, message):

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from functools import partial
 from typing import Any, cast
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
@@ -97,10 +97,11 @@ class SqlHistory(DocumentHistory):
         namespace: str | None = None,
         create: bool = True,
         clock: BootClock | None = None,
-        operation_timeout: float = OPERATION_TIMEOUT,
+        operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
         self._watchdog = Watchdog()
+        operation_timeout = to_seconds(operation_timeout)
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._time_limit)
         self.transaction_styles = self._source.styles

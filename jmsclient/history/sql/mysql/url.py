@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import ssl
@@ -42,6 +43,9 @@ def parse(url: str) -> dict[str, Any]:
             raise ValueError("the option ssl_ca requires TLS, which ssl_disabled turns off; remove one of them")
         settings.setdefault("ssl_verify_cert", True)
         settings.setdefault("ssl_verify_identity", settings["ssl_verify_cert"])
+    for option in ("ssl_ca", "ssl_cert", "ssl_key"):  # PyMySQL would report a missing file like a server that is down
+        if settings.get(option) and not settings.get("ssl_disabled") and not os.access(settings[option], os.R_OK):
+            raise ValueError(f"the file of the option {option} does not exist or cannot be read")
     return settings | {"password": settings["password"].encode()}  # PyMySQL would encode it as Latin-1
 
 

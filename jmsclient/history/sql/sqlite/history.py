@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, StoredEntry, apply
 from jmsclient.history.size import HistorySize
@@ -62,11 +62,11 @@ class SqliteHistory(DocumentHistory):
         *,
         namespace: str | None = None,
         clock: BootClock | None = None,
-        operation_timeout: float = OPERATION_TIMEOUT,
+        operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
-        self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), operation_timeout)
+        self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), to_seconds(operation_timeout))
         self.display_url = f"sqlite:{file.path}"
         self.notices = SqlNoticeBoard(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
