@@ -7,7 +7,6 @@ from uuid import UUID
 
 import pydantic
 import pytest
-from click.testing import CliRunner
 
 from jmsclient import ConfigurationError, ConsumerOptions, Message, Retry, TriggerOptions, Worker, WorkerOptions, aio, connect
 from jmsclient.cli.dead_letters import retry
@@ -155,5 +154,6 @@ def test_refused_login_mentions_white_space_in_the_password():
         raise ConfigurationError("check user name and password")
 
 
-def test_retry_of_dead_letters_accepts_yes(tmp_path):
-    assert CliRunner().invoke(retry, ["--all", "--yes", "--url", f"embedded:?store={tmp_path.as_posix()}/shop.db"]).exit_code == 0
+def test_retry_of_dead_letters_accepts_yes():
+    with retry.make_context("retry", ["--all", "--yes"]) as context:
+        assert context.params["everything"]
