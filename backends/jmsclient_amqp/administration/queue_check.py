@@ -15,6 +15,7 @@ from jmsclient.errors import (
     InvalidDestinationError,
     JmsClientError,
     RequestTimeoutError,
+    ResourceAllocationError,
 )
 from jmsclient.message import Content
 from jmsclient.transport.contract import Arrival, NotAQueueError, ReceiverSpec
@@ -61,7 +62,10 @@ class QueueCheck:
             return
         if destination.name in self._checked_queues or self._context.product.is_temporary(destination):
             return
-        session = self._open_session(transacted=False, deadline=deadline)
+        try:
+            session = self._open_session(transacted=False, deadline=deadline)
+        except ResourceAllocationError:  # the connection has no session to spare, so rely on the broker's confirmation
+            return
         try:
             refusal = _browser_refusal(session, destination, deadline)
         finally:
