@@ -29,7 +29,7 @@ def create_factory(name: str, naming: Any) -> Any:
         try:
             return pkgutil.resolve_name(name)()
         except (ImportError, AttributeError, TypeError, ValueError) as error:
-            if isinstance(error, jpype.JException):
+            if isinstance(error, (jpype.JException, MissingRequirementError)):
                 raise
             raise ConfigurationError(
                 f"factory {name} failed: {describe_error(error)}; give an importable module:function"

@@ -73,6 +73,20 @@ def test_error_names_only_the_missing_jars(url, classes, expected, monkeypatch):
 
 
 @pytest.mark.slow
+def test_error_for_a_folder_without_ibm_client_names_the_command(monkeypatch):
+    from jmsclient_jvm.factory import create_factory  # needs JPype
+
+    def unknown_class(name):
+        raise TypeError(f"Class {name} is not found")
+
+    monkeypatch.setattr("jpype.JClass", unknown_class)
+    Path("lib").mkdir()
+    expected = pytest.raises(ConfigurationError, match=r"lacks com.ibm.mq.jakarta.client.* run `.*jars ibmmq lib`")
+    with expected, listing_missing_requirements(parse_url(f"{IBM_MQ}&classpath=lib")):
+        create_factory("jmsclient_jvm.profiles.ibm_mq:connection_factory", None)
+
+
+@pytest.mark.slow
 def test_backend_serves_the_scheme_of_every_profile():
     from jmsclient_jvm.profiles import PROFILES  # needs JPype
 
