@@ -6,7 +6,7 @@ import hashlib
 import shutil
 import subprocess
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
@@ -19,11 +19,21 @@ from jmsclient.errors import ConfigurationError, JmsClientError, describe_error,
 from jmsclient_jvm.clients import CLIENTS, Jar, find_client
 from jmsclient_jvm.requirements import INSTALL_JAVA, has_class
 
-_COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
+_POM = """<project>
+<modelVersion>4.0.0</modelVersion><groupId>jmsclient</groupId><artifactId>jars</artifactId><version>1</version>
+<build><plugins><plugin>
+<artifactId>maven-dependency-plugin</artifactId><version>3.6.1</version>
+<configuration><outputDirectory>.</outputDirectory><artifactItems>{}</artifactItems></configuration>
+</plugin></plugins></build>
+</project>"""
+_POM_ITEM = """<artifactItem>
+<groupId>{0.group}</groupId><artifactId>{0.artifact}</artifactId><version>{0.version}</version>
+</artifactItem>"""
+_COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:copy"
 _SOCKET_TIMEOUT = 60.0
 
-Download = Callable[[Jar, Path], None]
-"""A function that writes a jar to a path. The path's folder is empty."""
+Download = Callable[[list[Jar], Path, Callable[[str], None]], Iterator[Jar]]
+"""A function that writes jars into an empty folder, reports its progress, and yields each jar once it is there."""
 
 
 def download_client(name: str, folder: Path, repository: str | None, report: Callable[[str], None]) -> None:
@@ -39,9 +49,9 @@ def download_client(name: str, folder: Path, repository: str | None, report: Cal
         if missing:
             download = _maven() if repository is None else _repository(repository)
             folder.mkdir(parents=True, exist_ok=True)
-            for number, jar in enumerate(missing, 1):
-                report(f"downloading {jar.file_name} ({number} of {len(missing)})")
-                _add(jar, folder, download)
+            with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
+                for jar in download(missing, Path(staging), report):
+                    _add(jar, Path(staging, jar.file_name), folder)
     except OSError as error:
         raise JmsClientError(f"cannot put jars into {folder}: {describe_error(error)}") from error
     for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in client.jars}):
@@ -56,12 +66,9 @@ def _is_present(jar: Jar, folder: Path) -> bool:
     return exists
 
 
-def _add(jar: Jar, folder: Path, download: Download) -> None:
-    with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
-        file = Path(staging, jar.file_name)
-        download(jar, file)
-        _verify(jar, file, f"the downloaded {jar.file_name}", "it was discarded. Check the repository, and Maven's local copy")
-        file.replace(folder / jar.file_name)
+def _add(jar: Jar, file: Path, folder: Path) -> None:
+    _verify(jar, file, f"the downloaded {jar.file_name}", "it was discarded. Check the repository, and Maven's local copy")
+    file.replace(folder / jar.file_name)
 
 
 def _verify(jar: Jar, file: Path, subject: str, advice: str) -> None:
@@ -75,15 +82,17 @@ def _maven() -> Download:
     return partial(_download_with_maven, program)
 
 
-def _download_with_maven(program: str, jar: Jar, file: Path) -> None:
-    artifact = f"-Dartifact={jar.group}:{jar.artifact}:{jar.version}"
-    command = [program, "--batch-mode", "--quiet", _COPY_GOAL, artifact, f"-DoutputDirectory={file.parent}"]
-    # Run in the empty folder, so that Maven does not load a pom.xml of the user's.
-    result = subprocess.run(command, cwd=file.parent, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
-    if result.returncode or not file.exists():
+def _download_with_maven(program: str, jars: list[Jar], folder: Path, report: Callable[[str], None]) -> Iterator[Jar]:
+    """Download all jars in one run, because Maven takes seconds to start."""
+    report(f"downloading with mvn: {', '.join(jar.file_name for jar in jars)}")
+    (folder / "pom.xml").write_text(_POM.format("".join(map(_POM_ITEM.format, jars))), encoding="utf-8")
+    command = [program, "--batch-mode", "--quiet", _COPY_GOAL]
+    result = subprocess.run(command, cwd=folder, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+    if result.returncode or not all((folder / jar.file_name).exists() for jar in jars):
         lines = (result.stdout + result.stderr).strip().splitlines() or [f"exit code {result.returncode}"]
         reason = printable(next((line for line in lines if "[ERROR]" in line), lines[0]), 600)
-        raise JmsClientError(f"mvn did not download {jar.file_name}: {reason}; check Maven's settings.xml, or give --repository")
+        raise JmsClientError(f"mvn did not download the jars: {reason}; check Maven's settings.xml, or give --repository")
+    yield from jars
 
 
 def _repository(url: str) -> Download:
@@ -99,8 +108,17 @@ def _repository(url: str) -> Download:
     return partial(_download_from, f"{parts.scheme}://{server}{parts.path.rstrip('/')}", unquote(credentials))
 
 
-def _download_from(repository: str, credentials: str, jar: Jar, file: Path) -> None:
-    url = "/".join((repository, *jar.group.split("."), jar.artifact, jar.version, jar.file_name))
+def _download_from(
+    repository: str, credentials: str, jars: list[Jar], folder: Path, report: Callable[[str], None]
+) -> Iterator[Jar]:
+    for number, jar in enumerate(jars, 1):
+        report(f"downloading {jar.file_name} ({number} of {len(jars)})")
+        url = "/".join((repository, *jar.group.split("."), jar.artifact, jar.version, jar.file_name))
+        _save(url, credentials, folder / jar.file_name)
+        yield jar
+
+
+def _save(url: str, credentials: str, file: Path) -> None:
     request = Request(url)  # noqa: S310  # `_repository` has checked the scheme
     if credentials:  # a redirect may lead to another host, which must not get the password
         request.add_unredirected_header("Authorization", f"Basic {b64encode(credentials.encode()).decode()}")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import re
 from pathlib import Path
+from urllib.parse import quote
 
 import click
 
@@ -20,5 +23,7 @@ def jars(client: str, folder: Path, *, repository: str | None) -> None:
     CLIENT is ibmmq, artemis or openwire. For weblogic, universal-messaging and ems, the command names the files to copy from the
     installation. Downloads go through mvn, with its mirrors and credentials. Jars that FOLDER already has are only verified.
     """
+    folder = Path(os.path.expanduser(folder))  # as `classpath` does; not every shell expands `~`
     find_backend("jvm").download_client(client, folder, repository=repository, on_progress=lambda text: echo(text, err=True))
-    echo(f"{folder} has the jars of {client}; put classpath={folder} in the URL")
+    value = re.sub(r"[ %&?#@+]", lambda match: quote(match[0]), str(folder))
+    echo(f"{folder} has the jars of {client}; put classpath={value} in the URL")

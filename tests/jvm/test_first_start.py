@@ -29,6 +29,7 @@ pytestmark = [pytest.mark.real, pytest.mark.full, pytest.mark.timeout(1200)]
 
 EXAMPLE = ROOT / "examples" / "containers" / "ibm_mq"
 SYSTEM_TRUST_STORE = Path("/etc/ssl/certs/java/cacerts")
+QUICK_START = "-XX:TieredStopAtLevel=1"
 SHELL_TOOLS = ("sh", "bash", "basename", "dirname", "expr", "ls", "readlink", "tr", "uname", "which")
 
 
@@ -48,9 +49,11 @@ class Machine:
             (tools / name).symlink_to(need(program))
         variables = {name: value for name, value in environment().items() if not name.startswith(("JAVA", "CLASSPATH", "PYTHON"))}
         variables |= {"PATH": f"{self.prefix / 'bin'}{os.pathsep}{tools}", "MAMBA_ALWAYS_YES": "true"}
-        variables["MAVEN_OPTS"] = f"-XX:TieredStopAtLevel=1 {variables.get('MAVEN_OPTS', '')}"
+        maven_options = [QUICK_START, f"-Dmaven.repo.local={Path.home() / '.m2' / 'repository'}"]
         if SYSTEM_TRUST_STORE.exists():  # a company's mirror may have a certificate that only the system trusts
-            variables["MAVEN_OPTS"] = f"-Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE} {variables['MAVEN_OPTS']}"
+            maven_options.append(f"-Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE}")
+        variables["MAVEN_OPTS"] = " ".join([*maven_options, variables.get("MAVEN_OPTS", "")])
+        variables["JMSCLIENT_JVM_OPTIONS"] = QUICK_START
         self.variables = variables
         self.run(f"conda create -p {self.prefix} -c conda-forge python=3.13 pip")
         self.variables["CONDA_PREFIX"] = str(self.prefix)
@@ -94,6 +97,7 @@ def test_four_commands_reach_ibm_client(machine, tmp_path):
         closed.bind(("127.0.0.1", 0))
         assert "@mq:1414/" in probe
         probe = probe.replace("mq:1414", f"127.0.0.1:{closed.getsockname()[1]}")
+        (tmp_path / "lib").mkdir()
         assert f"`{get_jars}`" in machine.run(probe, tmp_path, code=2)
         assert "IBM International Program License Agreement" in machine.run(get_jars, tmp_path)
         assert "downloading" not in machine.run(get_jars, tmp_path)

@@ -1,7 +1,9 @@
 """`jmsclient jars`, against a repository on this machine and a stand-in for `mvn`."""
 
 import hashlib
+import os
 import re
+import shutil
 import sys
 import threading
 import zipfile
@@ -12,8 +14,10 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from jmsclient.cli.main import main
+from jmsclient.transport.registry import parse_url
 from jmsclient_jvm import clients
 from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient
+from jmsclient_jvm.settings import expand_classpath
 
 PINNED = {client.names[0]: client for client in CLIENTS if not client.installation}
 FILES = ["api-1.0.jar", "client-1.0.jar"]
@@ -132,8 +136,9 @@ def test_refusal_names_the_remedy_and_creates_nothing(jars, lib, client, options
 @pytest.mark.parametrize(
     ("script", "error"),
     [
-        ("echo '[ERROR] 401 Unauthorized'; exit 1", "mvn did not download client-1.0.jar: [ERROR] 401 Unauthorized"),
-        ("echo other > client-1.0.jar", "has the SHA-256 sum"),
+        ("echo '[ERROR] 401 Unauthorized'; exit 1", "mvn did not download the jars: [ERROR] 401 Unauthorized"),
+        ("echo other > client-1.0.jar", "mvn did not download the jars: exit code 0"),
+        ("echo other > client-1.0.jar; echo other > api-1.0.jar", "has the SHA-256 sum"),
     ],
 )
 def test_failed_or_wrong_download_by_maven_leaves_no_file(jars, published, lib, tmp_path, script, error):
@@ -141,6 +146,29 @@ def test_failed_or_wrong_download_by_maven_leaves_no_file(jars, published, lib, 
     (tmp_path / "mvn").chmod(0o755)
     assert error in jars(code=1)
     assert names(lib) == []
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the stand-in for mvn is a shell script")
+def test_one_run_of_maven_downloads_all_jars(jars, published, lib, tmp_path):
+    copy, requests = shutil.which("cp", path=os.defpath), tmp_path / "requests"
+    requests.mkdir()
+    (tmp_path / "mvn").write_text(f"#!/bin/sh\n{copy} pom.xml {requests}/$$\n{copy} {published[0]} {published[1]} .\n")
+    (tmp_path / "mvn").chmod(0o755)
+    assert "downloading with mvn: client-1.0.jar, api-1.0.jar" in jars()
+    (pom,) = requests.iterdir()
+    assert re.findall(r"com.example</groupId><artifactId>(\w+)", pom.read_text()) == ["client", "api"]
+    assert names(lib) == FILES
+
+
+@pytest.mark.parametrize("folder", ["R&D #1/100% lib", "~/lib"])
+def test_printed_classpath_finds_the_jars(published, tmp_path, capsys, monkeypatch, folder):
+    monkeypatch.chdir(tmp_path)
+    for variable in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(variable, str(tmp_path / "home"))
+    assert main(["jars", "example", folder, "--repository", (tmp_path / "repository").as_uri()]) == 0
+    parameter = re.search(r"put (\S+) in the URL", capsys.readouterr().out)[1]
+    _, *found = expand_classpath(parse_url(f"jvm:?{parameter}").parameters["classpath"])
+    assert list(map(os.path.basename, found)) == FILES
 
 
 def test_every_downloadable_jar_is_pinned():
