@@ -124,6 +124,8 @@ class MessageDecoder:
                 properties = unpack_properties(properties)
             if stable_id := self._context.profile.stable_id(properties):
                 properties.setdefault(ORIGINAL_ID, stable_id)  # The stable id lets a trigger's history recognise a redelivery.
+            if body and (error := self._context.profile.misreading(properties, body)):
+                kind, raw = "message", str(body).encode(errors="replace")
         content = (UnreadableContent if error else PlainContent)(
             kind=_KINDS[kind],
             body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),

@@ -133,6 +133,10 @@ class Profile:
         """Return a stable id for a received message whose JMSMessageID changes with each delivery, or None."""
         return None
 
+    def misreading(self, properties: Mapping[str, Any], body: Any) -> str | None:
+        """Return the reason if the client may have decoded the text in a received body wrongly, or None."""
+        return None
+
     def property_value(self, name: str, value: Any) -> Any:
         """Return the value of one of `own_properties` in the type that the vendor needs. Raises MessageFormatError."""
         return value

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +22,7 @@ from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.errors import MissingRequirementError, describe
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
-from jmsclient_jvm.profiles.ibm_mq_reasons import character_set_summary, reason_error, reason_summary
+from jmsclient_jvm.profiles.ibm_mq_reasons import character_set_summary, reason_error, reason_summary, reduced_runtime_summary
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
 
 _CLIENT_TRANSPORT = "1"  # Selects the client transport (TCP), because the default transport needs IBM's native library.
@@ -33,6 +35,8 @@ _DESTINATION_SETTERS = {
     "messageBody": "messageBodyStyle",
 }
 """Maps a destination URI property to its Java setter, if the two names differ."""
+_DOUBTFUL_IN_930 = frozenset("\xa6\u2014\u2016\u301c\x0f\ufffd\uffff")
+"""What the client's own table decodes where a full runtime decodes another character or reports invalid bytes."""
 _BYTE_FIELDS = {
     "JMS_IBM_MQMD_MsgId": 24,
     "JMS_IBM_MQMD_CorrelId": 24,
@@ -144,6 +148,13 @@ class IbmMqProfile(Profile):
             return Topic(str(destination.getBaseTopicName()), properties=properties)
         queue_manager = str(destination.getBaseQueueManagerName() or "").strip()
         return Queue(str(destination.getBaseQueueName()).strip(), queue_manager=queue_manager, properties=properties)
+
+    def misreading(self, properties: Mapping[str, Any], body: Any) -> str | None:
+        # Without Java's `x-IBM930`, some versions of the client fall back on their own table for the CCSIDs 930 and 5026.
+        if properties.get("JMS_IBM_Character_Set") != "IBM-930":
+            return None
+        text = body if isinstance(body, str) else json.dumps(body, ensure_ascii=False)
+        return None if _DOUBTFUL_IN_930.isdisjoint(text) else reduced_runtime_summary("930")
 
     def property_value(self, name: str, value: Any) -> Any:
         if (size := _BYTE_FIELDS.get(name)) is not None:

@@ -97,10 +97,20 @@ def character_set_summary(text: str) -> str | None:
     """Return the problem and its remedy if IBM's error `text` is about a character set that Java lacks, or else None."""
     if not (match := _UNKNOWN_CHARACTER_SET.search(text)):
         return None
-    problem = f"Java lacks the character set {match[1]}"
+    return reduced_runtime_summary(match[1]) or (
+        f"Java lacks the character set {match[1]}; "
+        "check that CCSID, or have the queue manager convert messages with receiveConversion=2"
+    )
+
+
+def reduced_runtime_summary(character_set: str) -> str | None:
+    """Return the problem and its remedy for a character set that a reduced runtime lacks, or None on a full runtime."""
     if jpype.JClass("java.lang.ModuleLayer").boot().findModule("jdk.charsets").isPresent():
-        return f"{problem}; check that CCSID, or have the queue manager convert messages with receiveConversion=2"
-    return f"{problem}, as this reduced runtime has no module jdk.charsets; set JAVA_HOME to a full runtime, such as OpenJDK"
+        return None
+    return (
+        f"Java lacks the character set {character_set}, as this reduced runtime has no module jdk.charsets; "
+        "set JAVA_HOME to a full runtime, such as OpenJDK"
+    )
 
 
 def _reason(exception: Any) -> int:
