@@ -23,7 +23,7 @@ _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
     "InvalidDestinationException": (errors.InvalidDestinationError, "check the name, or create it on the broker"),
     "NameNotFoundException": (errors.InvalidDestinationError, "check the JNDI name"),
     "InvalidSelectorException": (errors.InvalidSelectorError, "correct the selector"),
-    "InvalidClientIDException": (errors.IllegalStateError, "give each connection its own client id"),
+    "InvalidClientIDException": (errors.IllegalStateError, "stop the other user of this client id, or choose another id"),
     "JMSSecurityException": (errors.ConfigurationError, _CHECK_USER),
     "NamingSecurityException": (errors.ConfigurationError, _CHECK_USER),
     "NoInitialContextException": (MissingRequirementError, "check jndi.java.naming.factory.initial and the classpath"),

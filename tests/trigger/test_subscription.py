@@ -177,6 +177,7 @@ def test_adopted_subscription_keeps_its_backlog_and_refuses_another_definition(t
     ("settings", "error"),
     [
         ({"adopt": True}, "adopt=True"),
+        ({"subscription": "Billing: EU"}, "or adopt= for an existing subscription"),
         ({"adopt": "shared", "subscription": None}, "needs the existing subscription's name"),
         ({"adopt": "shared", "topic": "orders"}, "exactly one topic"),
         ({"adopt": "shared", "no_local": True}, "True with adopt='unshared'"),

@@ -250,7 +250,9 @@ class Declaration:
             return
         subject = f"trigger {display_name(self.name)!r}: subscription={self.subscription!r}"
         if not isinstance(self.subscription, str) or not _SUBSCRIPTION_NAME.fullmatch(self.subscription):
-            raise ConfigurationError(f"{subject}: expected a name of up to 100 letters, digits, '.', '-' and '_'")
+            raise ConfigurationError(
+                f"{subject}: expected a name of up to 100 letters, digits, '.', '-' and '_', or adopt= for an existing subscription"
+            )
         if not any(isinstance(source, Topic) or source.offset is not None for source in self.destinations):
             raise ConfigurationError(
                 f"{subject} needs a topic, such as 'topic:///{self.destination.name}', or a stream with an offset; "

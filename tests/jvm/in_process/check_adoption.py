@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from jmsclient import Worker, WorkerOptions, connect
+from jmsclient import IllegalStateError, Worker, WorkerOptions, connect
 from tests.support.waiting import wait_until
 
 URL = os.environ["JVM_URL"]
@@ -27,3 +27,9 @@ def test_adopted_subscription_delivers_its_backlog(no_local):
 
     with worker:
         wait_until(lambda: handled == ["1", "2"])
+
+
+def test_error_for_a_client_id_in_use_says_to_stop_its_user():
+    client_id = f"c{uuid.uuid4().hex}"
+    with connect(URL, client_id=client_id), pytest.raises(IllegalStateError, match="stop the other user of this client id"):
+        connect(URL, client_id=client_id)
