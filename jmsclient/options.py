@@ -17,6 +17,7 @@ from jmsclient.clock import Duration, Seconds
 from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import ConfigurationError, TransientError
+from jmsclient.url_parameters import parse_boolean
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
@@ -82,6 +83,22 @@ def check_count(name: str, value: int | None, *, minimum: int = 0, allow_none: b
         raise ConfigurationError(f"{name}={value!r}: expected a whole number >= {minimum}{' or None' if allow_none else ''}")
 
 
+def checked_flag(name: str, value: object) -> bool:
+    """Return a value as a boolean. Text, such as "false" from a variable, is parsed. Raises ConfigurationError."""
+    flag = parse_boolean(value) if isinstance(value, str) and value else bool(value)
+    if flag is None:
+        raise ConfigurationError(f"{name}={value!r}: expected True or False")
+    return flag
+
+
+def _convert_read_ahead(options: ConnectionOptions | WorkerOptions) -> None:
+    value: object = options.default_read_ahead
+    if not isinstance(value, DefaultReadAhead):
+        name = "unknown" if value is None else ("no", "yes")[value] if isinstance(value, bool) else str(value).lower()
+        check_choice("default_read_ahead", name, tuple(member.value for member in DefaultReadAhead))
+        object.__setattr__(options, "default_read_ahead", DefaultReadAhead(name))
+
+
 def check_key_part(name: str, value: object) -> None:
     """Raise ConfigurationError unless `value` is a string that every history store can use in a key."""
     if not isinstance(value, str):
@@ -104,6 +121,9 @@ class ConnectionOptions:
 
     default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN
     """The read ahead default for brokers that report none."""
+
+    def __post_init__(self) -> None:
+        _convert_read_ahead(self)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -274,6 +294,7 @@ class WorkerOptions:
     None disables them."""
 
     def __post_init__(self) -> None:
+        _convert_read_ahead(self)
         convert_seconds(self, "request_timeout", minimum=0.001)
         convert_seconds(self, "heartbeat_interval", minimum=0.01, allow_none=True)
         for name, value in (("journal", self.journal), ("control", self.control)):

@@ -8,7 +8,19 @@ from uuid import UUID
 import pydantic
 import pytest
 
-from jmsclient import ConfigurationError, ConsumerOptions, Message, Retry, TriggerOptions, Worker, WorkerOptions, aio, connect
+from jmsclient import (
+    ConfigurationError,
+    ConsumerOptions,
+    DefaultReadAhead,
+    JmsClientError,
+    Message,
+    Retry,
+    TriggerOptions,
+    Worker,
+    WorkerOptions,
+    aio,
+    connect,
+)
 from jmsclient.cli.dead_letters import retry
 from jmsclient.history import open_history
 from jmsclient.settings import unknown_variables
@@ -157,3 +169,25 @@ def test_refused_login_mentions_white_space_in_the_password():
 def test_retry_of_dead_letters_accepts_yes():
     with retry.make_context("retry", ["--all", "--yes"]) as context:
         assert context.params["everything"]
+
+
+def test_text_for_other_flags_and_choices_is_parsed():
+    assert WorkerOptions(default_read_ahead="yes").default_read_ahead is DefaultReadAhead.YES
+    with connect("embedded:", start="false") as connection:
+        assert "started" not in repr(connection)
+
+
+@pytest.mark.parametrize(
+    ("name", "call"),
+    [
+        ("kind", lambda _: Message({}, kind="map")),
+        ("properties", lambda _: Message("tea", properties=[("a", 1)])),
+        ("options", lambda _: connect("embedded:", options={"default_read_ahead": "yes"})),
+        ("default_read_ahead", lambda _: WorkerOptions(default_read_ahead="often")),
+        ("no_local", lambda session: session.create_consumer("topic:///prices", no_local="never")),
+        ("send_timeout", lambda session: setattr(session.create_producer("orders"), "send_timeout", "3")),
+    ],
+)
+def test_invalid_argument_is_named(connection, name, call):
+    with pytest.raises(JmsClientError, match=f"{name}="):
+        call(connection.create_session())

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from types import TracebackType
 
-from jmsclient.clock import Duration, to_seconds
+from jmsclient.clock import Duration
 from jmsclient.destination import Destination
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import mark_as_sent
 from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.message import Message, MessageKind, PropertyValue
+from jmsclient.options import check_seconds
 
 
 class MessageProducer:
@@ -59,7 +61,7 @@ class MessageProducer:
 
     @send_timeout.setter
     def send_timeout(self, value: Duration) -> None:
-        self._core.send_timeout = to_seconds(value)
+        self._core.send_timeout = check_seconds("send_timeout", value, minimum=-math.inf, allow_none=True)
 
     def send(
         self,

@@ -370,7 +370,9 @@ def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool 
         body = dict(body)
     elif isinstance(body, list | tuple):
         body = list(body)
-    if body is not None and not isinstance(body, _TYPES_OF_KIND[kind]):
+    if (types := _TYPES_OF_KIND.get(kind)) is None:
+        raise MessageFormatError(f"kind={kind!r}: expected a MessageKind, such as MessageKind.MAP")
+    if body is not None and not isinstance(body, types):
         raise MessageFormatError(f"a {kind.name} message cannot carry a body of type {type(body).__name__}")
     if isinstance(body, dict):
         for key, value in body.items():

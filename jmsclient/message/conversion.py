@@ -165,6 +165,8 @@ def checked_properties(properties: Mapping[str, PropertyValue] | None) -> dict[s
     """
     if not properties:
         return None
+    if not hasattr(properties, "items"):
+        raise MessageFormatError(f"properties=<{type(properties).__name__}>: expected a dict")
     return {name: checked_property(name, value) for name, value in properties.items() if name != DELIVERY_COUNT}
 
 

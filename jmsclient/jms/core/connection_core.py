@@ -32,7 +32,7 @@ from jmsclient.jms.sending.replies import CHECK_INTERVAL, ReplyQueue, no_reply_e
 from jmsclient.jms.sending.session_pool import SessionPool
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
-from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
+from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds, checked_flag
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.settings import read_settings
 from jmsclient.system.exit_hooks import at_exit
@@ -83,6 +83,9 @@ def open_connection(
 ) -> ConnectionCore:
     """Validate the arguments of `jmsclient.connect`, and connect."""
     request_timeout = check_seconds("request_timeout", request_timeout, minimum=0.001)
+    start = checked_flag("start", start)
+    if options and not hasattr(options, "default_read_ahead"):
+        raise ConfigurationError(f"options=<{type(options).__name__}>: expected ConnectionOptions(…) or None")
     if client_id is not None and not (isinstance(client_id, str) and client_id.strip()):
         raise ConfigurationError(f"client_id={client_id!r}: expected a non-empty string, or None")
     urls = parse_failover_urls(url or default_url(), username=username, password=password, client_id=client_id)

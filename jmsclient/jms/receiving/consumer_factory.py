@@ -19,7 +19,7 @@ from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import BlockingReader, ConsumerReader
-from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, check_count
+from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, check_count, checked_flag
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.selector import compile_selector
@@ -166,7 +166,7 @@ def consumer_spec(
         destination=target,
         selector=checked_selector(selector, capabilities),
         kind=checked_kind("topic" if isinstance(target, Topic) else "queue", target, capabilities),
-        no_local=no_local,
+        no_local=checked_flag("no_local", no_local),
         pre_settled=checked_at_most_once(session, at_most_once),
         default_outcome=checked_default_outcome(default_outcome, at_most_once),
     )
@@ -184,7 +184,7 @@ def subscription_spec(
         selector=checked_selector(selector, capabilities),
         kind=checked_kind(kind, target, capabilities),
         name=checked_name(name),
-        no_local=no_local,
+        no_local=checked_flag("no_local", no_local),
     )
 
 

@@ -29,8 +29,7 @@ from jmsclient.message.content import metadata_size
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.json_text import has_fields
 from jmsclient.message.wire import WireDetails
-from jmsclient.options import check_seconds
-from jmsclient.url_parameters import parse_boolean
+from jmsclient.options import check_seconds, checked_flag
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
 _TEXT_BODY_TYPES = {str}
@@ -54,16 +53,6 @@ def checked_priority(priority: int) -> int:
     if isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority <= 9:
         raise ConfigurationError(f"priority={priority!r}: expected a whole number from 0 to 9")
     return priority
-
-
-def checked_persistent(persistent: object) -> bool:
-    """Return `persistent` as a boolean. Text, such as "false" from a variable, is parsed. Raises ConfigurationError."""
-    if persistent is False:
-        return False
-    value = parse_boolean(persistent) if isinstance(persistent, str) and persistent else bool(persistent)
-    if value is None:
-        raise ConfigurationError(f"persistent={persistent!r}: expected True or False")
-    return value
 
 
 def check_bodies(bodies: object) -> None:
@@ -94,7 +83,7 @@ class SendOptions:
     ) -> None:
         self.time_to_live = check_seconds("time_to_live", time_to_live, allow_none=True)
         self.delivery_delay = check_seconds("delivery_delay", delivery_delay)
-        persistent = persistent is True or checked_persistent(persistent)
+        persistent = persistent is True or checked_flag("persistent", persistent)
         persistence = destination.persistence
         self.destination = destination
         self.address = destination.address

@@ -22,7 +22,6 @@ from jmsclient.jms.sending.outgoing import (
     build_batch,
     build_contents,
     check_bodies,
-    checked_persistent,
     with_content_headers,
     with_overrides,
 )
@@ -30,7 +29,7 @@ from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
 from jmsclient.message.conversion import correlation_text, header_text
-from jmsclient.options import check_seconds
+from jmsclient.options import check_seconds, checked_flag
 from jmsclient.transport.contract import Begun, Receipt, Sender
 
 SEND_BATCH_SIZE = 256
@@ -70,7 +69,7 @@ class ProducerCore:
         self.destination = None if destination is None else self._settings.resolve(parse_destination(destination))
         send_timeout = check_seconds("send_timeout", send_timeout, allow_none=True)
         self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
-        self.persistent = checked_persistent(persistent)
+        self.persistent = checked_flag("persistent", persistent)
         self.defaults = SendOptions(
             self.destination or _PLACEHOLDER_DESTINATION,
             persistent=persistent,
