@@ -38,15 +38,25 @@ def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
     declaring = function
     while (inner := called_function(inspect.unwrap(declaring))) is not declaring:
         declaring = inner
-    names = getattr(declaring, "__globals__", {})
-    variables = {variable.__name__: variable for variable in getattr(declaring, "__type_params__", ())}
-    parameters = signature_of(function).parameters.values()
-    return [parameter.replace(annotation=_evaluate(parameter.annotation, names, variables)) for parameter in parameters]
+    called = called_function(function)
+    assigned = {}
+    with suppress(NameError, TypeError):  # a decorator may have assigned annotations that the signature does not show
+        assigned = inspect.get_annotations(called)
+    return [
+        parameter.replace(
+            annotation=_evaluate(assigned[name], inspect.unwrap(called))
+            if name in assigned
+            else _evaluate(parameter.annotation, declaring)
+        )
+        for name, parameter in signature_of(function).parameters.items()
+    ]
 
 
-def _evaluate(annotation: Any, names: dict[str, Any], variables: dict[str, Any]) -> Any:
+def _evaluate(annotation: Any, function: Any) -> Any:
     if annotation is Parameter.empty:
         return annotation
+    names = getattr(function, "__globals__", {})
+    variables = {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
     try:
         return get_type_hints(SimpleNamespace(__annotations__={"value": annotation}), names, variables)["value"]
     except (NameError, TypeError, AttributeError, SyntaxError) as error:

@@ -24,7 +24,7 @@ from typing import Any
 
 from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
-from jmsclient.trigger.declaration.binding import takes_transaction
+from jmsclient.trigger.declaration.binding import _takes_transaction
 from jmsclient.trigger.execution.threads import InlineMode
 from jmsclient.worker import loops
 from jmsclient_embedded.queues.consumer import BrokerConsumer
@@ -41,7 +41,7 @@ def use(scheduler: Scheduler, seed: int) -> None:
     _scheduler = scheduler
     _install()
     random.seed(seed)
-    takes_transaction.cache_clear()  # The cached handlers would keep up to a thousand schedules in memory.
+    _takes_transaction.cache_clear()  # The cached handlers would keep up to a thousand schedules in memory.
 
 
 class LibraryThread(Thread):

@@ -147,3 +147,12 @@ class Generating:
 def test_signature_that_cannot_work_is_refused_at_declaration(handler, text):
     with pytest.raises(ConfigurationError, match=text):
         Worker().trigger("orders")(handler)
+
+
+def test_assigned_annotations_count():
+    def handler(order):
+        return order
+
+    wrapper = functools.wraps(handler)(without_wraps(handler))
+    wrapper.__annotations__ = {"order": dict}
+    assert bind(wrapper)(Message(ORDER), None) == ORDER
