@@ -26,7 +26,7 @@ def url_of(backend: ScriptedBackend, more: str = "") -> str:
 
 
 def transport_of(worker: Worker) -> Any:
-    return current_run(worker).transport
+    return current_run(worker).transport._first
 
 
 def force_reconnect(backend: ScriptedBackend, worker: Worker) -> None:
