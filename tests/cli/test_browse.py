@@ -65,6 +65,7 @@ def test_browsing_an_unknown_queue_does_not_create_it(store: CommandLine) -> Non
     assert "nowhere" not in store("destinations", "list", "--url", STORE).stdout
 
 
+@pytest.mark.slow
 def test_closed_output_pipe_exits_quietly(store: CommandLine) -> None:
     assert store("send", "many", "tea" * 200, "--count", "3000", "--url", STORE).returncode == 0
     command = [*COMMAND, "browse", "many", "--url", STORE]

@@ -20,6 +20,7 @@ from tests.support.history import (
 pytestmark = pytest.mark.timeout(300)  # the first test may have to download the broker
 
 
+@pytest.mark.slow
 def test_examples_without_a_server_pass() -> None:
     assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", "from_celery", "from_stomp", "from_proton"])
 

@@ -83,7 +83,7 @@ def test_concurrent_stop_and_start_leave_consistent_state(connection: Connection
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
     sent = 0
-    for iteration in range(500):
+    for iteration in range(tries(500)):
         both = [threading.Thread(target=call) for call in (connection.stop, connection.start)]
         for thread in both:
             thread.start()
@@ -103,7 +103,7 @@ def test_setting_listener_during_receive_delivers_message_once(connection: Conne
     """Either the receive returns the message, or it raises because the dispatcher now owns the session and the listener gets it."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    for iteration in range(200):
+    for iteration in range(tries(200)):
         connection.stop()
         put(str(iteration))
         listened: list[Message | None] = []
@@ -127,7 +127,7 @@ def test_setting_listener_during_receive_delivers_message_once(connection: Conne
 @pytest.mark.rule("RA-16")
 def test_removing_listener_during_close_does_not_hang(connection: Connection, put: Put) -> None:
     """Without a listener, the close discards and counts the remaining messages (RA-16, RA-20)."""
-    for _ in range(200):
+    for _ in range(tries(200)):
         session = connection.create_session()
         put("a", "b", persistent=False)
         consumer = session.create_consumer(DELIVER_ALL_QUEUE, listener=lambda message: None)

@@ -1,5 +1,5 @@
 """Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker, and those
-that read the parsed source.
+that make their process scan the whole source: the checks of the source, and the Hypothesis tests.
 
 Most brokers are slow to start, and this way each normally starts only once. Redis and PostgreSQL start within a second, so each
 worker has its own.
@@ -61,13 +61,15 @@ class BrokerGroupScheduling(LoadFileScheduling):
         return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
 
     def _kind(self, text: str, path: str) -> str | None:
-        """Return what a file's tests share with other files: "source", "broker" or nothing."""
-        if "tests.support.source" in text:
-            return "source"
+        """Return what a file's tests share with other files: "broker", "source", "hypothesis" or nothing."""
         needs_a_broker = "@on_all_brokers" in text or (  # see tests/support/aio.py
             "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
         )
-        return "broker" if self._group_by_broker and needs_a_broker else None
+        if self._group_by_broker and needs_a_broker:
+            return "broker"
+        if "tests.support.source" in text:
+            return "source"
+        return "hypothesis" if "from hypothesis" in text else None
 
 
 def _not_run(tests: dict[str, bool], without: str | None = None) -> dict[str, bool]:

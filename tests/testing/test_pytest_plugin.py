@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.pytest_runner import run_pytest
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -32,5 +34,6 @@ def test_jms_url_option_selects_the_broker(tmp_path: Path) -> None:
     assert "unknown scheme 'kafka'" in printed
 
 
+@pytest.mark.slow
 def test_departures_example_tests_pass() -> None:
     assert "3 passed" in run_pytest(ROOT / "examples" / "departures")

@@ -82,5 +82,6 @@ def test_simulation_finds_planted_fault(name: str) -> None:
     assert_no_violation(simulate("--near", name, "--seed", seed))  # Without the planted bug, the same schedule must pass.
 
 
+@pytest.mark.slow
 def test_schedules_run_in_several_processes() -> None:
     assert simulate("--schedules", 4, "--processes", 2).stderr.startswith("0 of 4 schedules failed")
