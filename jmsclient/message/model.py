@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping
-from copy import deepcopy
+from copy import copy, deepcopy
 from dataclasses import replace
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, TypeVar, cast, get_args, get_origin
 
 from jmsclient.destination import Destination, parse_destination
-from jmsclient.errors import MessageFormatError, MessageNotWriteableError
+from jmsclient.errors import IllegalStateError, MessageFormatError, MessageNotWriteableError
 from jmsclient.message.content import (
     DEFAULT_PRIORITY,
     Body,
@@ -40,6 +40,7 @@ from jmsclient.message.conversion import (
     header_text,
 )
 from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
+from jmsclient.message.detached import COPIED_HEADERS, DetachedContent
 from jmsclient.message.json_text import from_json, json_type
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
@@ -61,7 +62,8 @@ __all__ = [
 ]
 
 B = TypeVar("B")
-_NOT_DECODED: Any = object()
+_State = tuple[dict[str, Any] | None, dict[str, Any]]
+_NOT_DECODED: Any = ...  # keeps its identity when it is pickled
 _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
 _SHARED, _BODY, _PROPERTIES = 1, 2, 4
@@ -83,6 +85,7 @@ class Message:
 
     The body and properties of a received message are read-only until `clear_body` and `clear_properties`. `correlation_id`,
     `reply_to` and `type` are always writable.
+    A message can be copied and pickled, but a deep or pickled copy cannot acknowledge.
 
     Args:
         body: Text, bytes or None. A dict, list, dataclass, pydantic model or msgspec Struct is sent as JSON in a TEXT message.
@@ -474,7 +477,7 @@ class Message:
                 priority=self.priority,
                 persistent=self.persistent,
                 wire=shared_content.wire_details(),
-                **{name: shared_content.header(name) for name in _COPIED_HEADERS},
+                **{name: shared_content.header(name) for name in COPIED_HEADERS},
             )
             self._read_only_flags &= ~_SHARED
         content = self._content
@@ -487,19 +490,39 @@ class Message:
         Other modes ignore the call.
 
         Raises:
-            IllegalStateError: The session is closed, or the message belongs to a trigger.
+            IllegalStateError: The session is closed, or the message belongs to a trigger or is a deep or pickled copy.
         """
         if self._acknowledge is not None:
             self._acknowledge(self)
+
+    def __copy__(self) -> Message:
+        message = _new(self.__class__)
+        attributes, slots = cast("_State", super().__getstate__())
+        for name, value in {**(attributes or {}), **slots}.items():
+            setattr(message, name, value)
+        if not self.shares_content:
+            message._content = copy(self._content)
+        return message
+
+    def __getstate__(self) -> _State:
+        """Return the state for `pickle` and `deepcopy`, without the links to the session and the backend."""
+        attributes, slots = cast("_State", super().__getstate__())
+        slots.update(arrival=None, _acknowledge=self._acknowledge and _refuse_acknowledgement)
+        if self.shares_content:
+            slots.update(_content=DetachedContent(self._content), _body=_NOT_DECODED)
+        elif "_received" in slots:
+            slots["_received"] = DetachedContent(self._received)
+        return attributes, slots
 
     def __repr__(self) -> str:
         return f"<Message {self.message_id} {self.kind.name} count={self.delivery_count}>"
 
 
-_COPIED_HEADERS = ("content_type", "destination", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type")
-
-
 _cached_converter: Callable[[Any], Callable[[Any], Any] | None] = lru_cache(maxsize=256)(converter)
+
+
+def _refuse_acknowledgement(message: Message) -> None:
+    raise IllegalStateError("a deep or pickled copy of a message cannot be acknowledged; acknowledge the original")
 
 
 def _no_body() -> None:
