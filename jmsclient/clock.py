@@ -11,7 +11,10 @@ import math
 import threading
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from datetime import timedelta
+from importlib.machinery import BuiltinImporter, ModuleSpec
+from importlib.util import module_from_spec
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
@@ -25,6 +28,15 @@ Seconds: TypeAlias = float | Any
 MAX_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
 SIGNAL_INTERVAL = 1.0
 """The maximum number of seconds that the main thread blocks before it checks for pending signals."""
+
+# freezegun replaces the functions of `time` in every module, and returns frozen or real time depending on the caller's stack.
+# Deadlines pass between threads, so they use a second instance of the module, which it does not know.
+_time = module_from_spec(ModuleSpec("time", BuiltinImporter))
+BuiltinImporter.exec_module(_time)
+monotonic: Callable[[], float] = _time.monotonic
+"""`time.monotonic`, even while a test freezes the time."""
+unfrozen_time: Callable[[], float] = _time.time
+"""`time.time`, even while a test freezes the time."""
 
 
 @forward_deprecated_members
@@ -103,9 +115,9 @@ class SystemWakeup(Wakeup):
         A signal that arrives after the interpreter's last check but before the lock blocks does not interrupt the wait. Without the
         intervals, its handler would not run until the next wakeup.
         """
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else monotonic() + timeout
         while True:
-            interval = SIGNAL_INTERVAL if deadline is None else min(SIGNAL_INTERVAL, deadline - time.monotonic())
+            interval = SIGNAL_INTERVAL if deadline is None else min(SIGNAL_INTERVAL, deadline - monotonic())
             if interval <= 0:
                 return self._lock.acquire(blocking=False)
             if self._lock.acquire(timeout=interval):
@@ -116,14 +128,14 @@ class SystemClock(Clock):
     """The operating system's clocks."""
 
     def monotonic(self) -> float:
-        return time.monotonic()
+        return monotonic()
 
     def wall(self) -> float:
         return time.time()
 
     def deadline(self, timeout: float | None) -> float | None:
-        # This override calls `time.monotonic` directly for speed, because every send computes a deadline.
-        return None if timeout is None or timeout > MAX_WAIT else time.monotonic() + timeout
+        # This override calls the function directly for speed, because every send computes a deadline.
+        return None if timeout is None or timeout > MAX_WAIT else monotonic() + timeout
 
     def wakeup(self) -> Wakeup:
         return SystemWakeup()

@@ -13,12 +13,12 @@ import logging
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from time import monotonic
 from typing import Any
 
 from jmsclient.aio.message import Message
 from jmsclient.aio.polled import PolledReader
 from jmsclient.aio.session_state import SessionState
+from jmsclient.clock import monotonic
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.events import emit
 from jmsclient.jms.receiving.consumer_core import ConsumerCore

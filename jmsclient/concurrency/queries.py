@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from jmsclient.clock import monotonic
 from jmsclient.concurrency.daemon import call_on_daemon
 
 T = TypeVar("T")
@@ -34,9 +34,9 @@ def start_query(query: Callable[[], T], thread_name: str | None = None) -> Futur
 
 async def await_result(future: Future[T], timeout: float) -> T:
     """Return a query's result or raise its error. Raises TimeoutError after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
+    deadline = monotonic() + timeout
     while not future.done():
-        if time.monotonic() >= deadline:
+        if monotonic() >= deadline:
             raise TimeoutError
         await asyncio.sleep(POLL_INTERVAL)
     return future.result()
@@ -51,7 +51,7 @@ class QueryRun(Generic[T]):
 
     def wait(self, timeout: float) -> bool:
         """Wait until the query ends or `timeout` seconds have passed since it started. Return whether it has ended."""
-        wait([self.future], max(0.0, self.started + timeout - time.monotonic()))
+        wait([self.future], max(0.0, self.started + timeout - monotonic()))
         return self.future.done()
 
 
@@ -74,7 +74,7 @@ class CachedQuery(Generic[T]):
     def refresh(self) -> QueryRun[T]:
         """Start the query if the result is out of date, and return the latest run without waiting."""
         with self._lock:
-            now, run = time.monotonic(), self._latest
+            now, run = monotonic(), self._latest
             if run is None or (run.future.done() and (self._expired or now - run.started >= self.max_age)):
                 self._expired = False
                 run = self._latest = QueryRun(start_query(self._query, self._thread_name), now)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import queue
 import threading
-import time
 from collections.abc import Callable
 
+from jmsclient.clock import monotonic
 from jmsclient.events import logger_of
 
 MAX_THREADS = 32
@@ -53,12 +53,12 @@ class ThreadPool:
         """
         with self._lock:
             threads = list(self._threads)
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         for _ in threads:
             self._queue.put(None)
         for thread in threads:
             if thread is not threading.current_thread():
-                thread.join(max(0.0, deadline - time.monotonic()))
+                thread.join(max(0.0, deadline - monotonic()))
 
     def _run(self) -> None:
         while True:

@@ -52,6 +52,7 @@ class Delivery:
     """The context of the message being handled, passed to a parameter with this annotation. Valid until the handler returns."""
 
     __slots__ = (
+        "__dict__",  # lets a test patch a method of one delivery
         "_pending",
         "_reply_rule",
         "_reply_to",

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from jmsclient.clock import monotonic
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.exporters.totals import HasTriggers
@@ -96,8 +97,8 @@ def _wait_for_state(triggers: list[RunningTrigger], state: str) -> None:
 
     A pipeline changes its state asynchronously. A trigger may also stay suspended for another reason, such as a history outage.
     """
-    end = time.monotonic() + 1.0
-    while any(trigger.state != state for trigger in triggers) and time.monotonic() < end:
+    end = monotonic() + 1.0
+    while any(trigger.state != state for trigger in triggers) and monotonic() < end:
         time.sleep(0.005)
 
 

@@ -11,11 +11,11 @@ import json
 import logging
 import socket
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError, JmsClientError, StoreError
 from jmsclient.events import emit, logger_of
 from jmsclient.system.sockets import PrivateListener, connect_privately, is_listening
@@ -138,9 +138,9 @@ def _read_json_line(peer: socket.socket, timeout: float, max_size: int) -> Any:
     Raises OSError, or ValueError if the line is incomplete, too long or not valid JSON.
     """
     line = bytearray()
-    deadline = time.monotonic() + timeout
+    deadline = monotonic() + timeout
     while not line.endswith(b"\n"):
-        peer.settimeout(max(0.001, deadline - time.monotonic()))
+        peer.settimeout(max(0.001, deadline - monotonic()))
         part = peer.recv(65536)
         if not part or len(line) > max_size:
             raise ValueError("the line is incomplete or too long")

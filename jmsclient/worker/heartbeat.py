@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import math
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
@@ -17,7 +16,7 @@ from typing import TypedDict
 
 from cachetools import FIFOCache
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, NoticeBoard
@@ -99,14 +98,14 @@ class Heartbeat:
                 board.post(HEARTBEATS, self._run_id, "", 0.0)
 
     def _record_error_destinations(self) -> None:
-        if time.monotonic() - self._recorded_at < RECORD_INTERVAL:
+        if monotonic() - self._recorded_at < RECORD_INTERVAL:
             return
         declarations = [trigger.declaration for trigger in list(self._worker_run.triggers.values())]
         destinations = {declaration.error_destination for declaration in declarations if declaration.error_destination is not None}
         with suppress(JmsClientError):  # the next heartbeat reports the outage and tries again
             for board, destination in product(self._boards, destinations):
                 record_error_destination(board, destination)
-            self._recorded_at = time.monotonic()
+            self._recorded_at = monotonic()
 
     def _send_heartbeat(self, board: NoticeBoard) -> bool:
         """Execute new operator requests and post a heartbeat. Return whether a console is being viewed or has posted a request."""

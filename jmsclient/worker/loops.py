@@ -7,13 +7,12 @@ import logging
 import math
 import os
 import threading
-import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, HandlerEventLoop, PrivateLoop
 from jmsclient.destination import display_name
@@ -73,9 +72,9 @@ class WorkerLoops:
         loops, self._private_loops = self._private_loops, []
         for loop in loops:
             loop.stop(0.0)
-        deadline = time.monotonic() + CLEANUP_TIMEOUT
+        deadline = monotonic() + CLEANUP_TIMEOUT
         for loop in loops:
-            loop.thread.join(max(0.0, deadline - time.monotonic()))
+            loop.thread.join(max(0.0, deadline - monotonic()))
 
     def _start_loop(self, name: str) -> PrivateLoop:
         loop = PrivateLoop(name)
@@ -127,7 +126,7 @@ class LoopMonitor:
             if trigger.declaration.loop is self._loop and trigger.calls
         ]
         owners = [declaration for declaration in running if task.get_name() == f"jmsclient-{declaration.name}-handler"]
-        trigger, now = owners[0].name if owners else "", time.monotonic()
+        trigger, now = owners[0].name if owners else "", monotonic()
         if not running or now - self._warned_at.get(trigger, -math.inf) < WARNING_INTERVAL:
             return
         line = thread_line(self._loop.thread.ident or 0)

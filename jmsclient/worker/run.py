@@ -5,14 +5,13 @@ from __future__ import annotations
 import logging
 import math
 import os
-import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import ApplicationLoop
 from jmsclient.destination import display_name
@@ -93,7 +92,7 @@ class WorkerRun:
         self.process = os.getpid()
         self.thread = thread
         self.started_at = 0.0
-        """The time of the start, by `time.monotonic`."""
+        """The time of the start, by `clock.monotonic`."""
         self.stopping = False
         self.triggers = Triggers()
         self.relays = Relays()
@@ -168,7 +167,7 @@ class WorkerRun:
         """Open everything, or leave nothing open. Raises StoppedEarly and the errors of `Worker.start`."""
         settings = self._config.settings()
         self._default_grace = settings["grace"]
-        self.started_at = time.monotonic()
+        self.started_at = monotonic()
         if settings["journal"] is not None:
             self._journal = SharedJournal(settings["journal"])
             self._journal.start()

@@ -6,10 +6,10 @@ may request it.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import Literal, NotRequired, Protocol, TypedDict
 
+from jmsclient.clock import monotonic
 from jmsclient.events import latest_warnings
 from jmsclient.history.owner import this_process
 from jmsclient.trigger.running import RunningTrigger
@@ -95,7 +95,7 @@ def run_id(run: ReportingRun) -> str:
 
 def status_of(run: ReportingRun) -> ProcessStatus:
     """Return the status of a worker in this process. Does not block."""
-    uptime = time.monotonic() - run.started_at
+    uptime = monotonic() - run.started_at
     return ProcessStatus(
         run=run_id(run),
         owner=this_process(),

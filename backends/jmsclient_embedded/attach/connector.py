@@ -9,12 +9,11 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from jmsclient.clock import SystemWakeup
+from jmsclient.clock import SystemWakeup, monotonic
 from jmsclient.errors import ConnectionLostError, StoreInUseError
 from jmsclient.system.sockets import connect_privately
 from jmsclient.transport.contract import Endpoint, Transport, TransportListener
@@ -42,7 +41,7 @@ def open_or_attach(
     if not parameters.attach or parameters.store is None:
         return open_local()
     remaining = endpoint.clock.remaining(deadline)
-    retry_until = time.monotonic() + (RETRY_TIMEOUT if remaining is None else min(RETRY_TIMEOUT, remaining))
+    retry_until = monotonic() + (RETRY_TIMEOUT if remaining is None else min(RETRY_TIMEOUT, remaining))
     while True:
         try:
             return open_local()
@@ -52,7 +51,7 @@ def open_or_attach(
             return attach(parameters.store, endpoint, listener)
         # The server is starting or exiting, or its backlog of connections is full.
         except (FileNotFoundError, ConnectionError, BlockingIOError) as error:
-            if time.monotonic() >= retry_until:
+            if monotonic() >= retry_until:
                 raise _attach_error(in_use_error, parameters.store, error) from error
         except OSError as error:
             raise _attach_error(in_use_error, parameters.store, error) from error

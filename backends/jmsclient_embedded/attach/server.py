@@ -10,11 +10,10 @@ from __future__ import annotations
 import logging
 import socket
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
-from jmsclient.clock import Clock
+from jmsclient.clock import Clock, monotonic
 from jmsclient.errors import StoreInUseError
 from jmsclient.events import emit
 from jmsclient.system.sockets import PrivateListener
@@ -99,9 +98,9 @@ class AttachServer:
             if was_closing or self._listener is None:
                 return
             self._listener.stop()
-        deadline = time.monotonic() + (DISMISS_TIMEOUT if timeout is None else min(timeout, DISMISS_TIMEOUT))
+        deadline = monotonic() + (DISMISS_TIMEOUT if timeout is None else min(timeout, DISMISS_TIMEOUT))
         if self._thread is not threading.current_thread():
-            self._thread.join(max(0.0, deadline - time.monotonic()))
+            self._thread.join(max(0.0, deadline - monotonic()))
         with self._lock:
             clients = list(self._clients)
         for client in clients:
@@ -138,7 +137,7 @@ class AttachServer:
             on_closed=self._remove_client,
         )
         with self._lock:
-            self._clients[client] = time.monotonic() + HELLO_TIMEOUT
+            self._clients[client] = monotonic() + HELLO_TIMEOUT
         try:
             client.wire.start()
         except RuntimeError:
@@ -149,7 +148,7 @@ class AttachServer:
 
     def _disconnect_overdue(self) -> float | None:
         """Disconnect the clients whose greeting is overdue. Returns the seconds until the next greeting is due, or None."""
-        now = time.monotonic()
+        now = monotonic()
         remaining_times = []
         with self._lock:
             ungreeted = [(client, greeting_deadline) for client, greeting_deadline in self._clients.items() if not client.greeted]

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 
-from jmsclient.clock import SystemWakeup
+from jmsclient.clock import SystemWakeup, monotonic
 from jmsclient.events import logger_of
 from jmsclient.system.fork import disown_after_fork
 from jmsclient_embedded.attach.frames import Frame, FrameReader, ProtocolError
@@ -85,8 +84,8 @@ class Wire:
 
         Data that cannot be written within `timeout` seconds is dropped. None means FLUSH_TIMEOUT.
         """
-        self.flush(time.monotonic() + (FLUSH_TIMEOUT if timeout is None else timeout))
-        self._join(self._read_thread, time.monotonic() + JOIN_TIMEOUT)
+        self.flush(monotonic() + (FLUSH_TIMEOUT if timeout is None else timeout))
+        self._join(self._read_thread, monotonic() + JOIN_TIMEOUT)
 
     def flush(self, deadline: float) -> None:
         """Wait until the queued items are written or `deadline` (monotonic) passes, then shut the socket down."""
@@ -165,4 +164,4 @@ class Wire:
 
     def _join(self, thread: threading.Thread, deadline: float) -> None:
         if thread is not threading.current_thread() and thread.ident is not None:
-            thread.join(max(0.0, deadline - time.monotonic()))
+            thread.join(max(0.0, deadline - monotonic()))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 import random
 import threading
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from django import db
 
+from jmsclient.clock import monotonic
 from jmsclient.events import emit
 from jmsclient.history.failures import is_exhausted
 
@@ -33,7 +33,7 @@ class ConnectionLimit:
     def report_exhausted(self, alias: str, error: Exception) -> None:
         """Log that a database has no free connection, once per shortage."""
         with self._lock:
-            now = time.monotonic()
+            now = monotonic()
             is_new, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
         if is_new:
             text = f"database {alias!r} has no free connection, so async handlers wait: {error}"

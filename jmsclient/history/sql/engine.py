@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import time
 from typing import Any
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS
@@ -39,7 +39,7 @@ class EngineSource(SqlSource):
         No round trip is needed without a server, or for a recently used pool that has an idle connection and does not ping it.
         """
         pool = self._engine.pool
-        idle = time.monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
+        idle = monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
         pings = getattr(pool, "_pre_ping", True)  # a private name; without it, every checkout gets a time limit
         return self._open() if (idle and not pings) or not self._has_server else None
 
@@ -96,7 +96,7 @@ class EngineSource(SqlSource):
 
     def _commit(self, driver: Driver) -> None:
         driver.commit()
-        self._recently_used_until = time.monotonic() + TICK
+        self._recently_used_until = monotonic() + TICK
 
     def _roll_back(self, driver: Driver, error: BaseException) -> None:
         if not driver.connection.closed:  # if the handler has returned the connection to the engine, another thread may be using it

@@ -10,12 +10,12 @@ from __future__ import annotations
 import logging
 import math
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim, Command, Complete, Reply, State
@@ -76,7 +76,7 @@ class FailoverDetector:
 
     def watch(self) -> None:
         """Check the server if that is due and no other thread is doing it. Raises HistoryUnavailableError."""
-        if self.enabled and time.monotonic() >= self._next_check_at and self._check_lock.acquire(blocking=False):
+        if self.enabled and monotonic() >= self._next_check_at and self._check_lock.acquire(blocking=False):
             try:
                 self._check(trust=False)
             finally:
@@ -97,7 +97,7 @@ class FailoverDetector:
             self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
         )
         if not needs_query or (observation := self._inspect(connection, preamble)) is None:
-            return time.monotonic() - self._cautious_since
+            return monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._next_check_at = None, -math.inf
         return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at
@@ -112,7 +112,7 @@ class FailoverDetector:
     def record_completion(self, completion: Complete | None) -> None:
         """Remember a committed completion. If its entry disappears before it expires, data was lost."""
         if completion is not None:
-            self._latest_completions = (_CommittedCompletion(completion, time.monotonic() + 0.9 * completion.history_ttl),)
+            self._latest_completions = (_CommittedCompletion(completion, monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
         """Update the stored mark and report any new data loss. Return whether a data loss was on record and not yet dismissed."""
@@ -127,9 +127,9 @@ class FailoverDetector:
             if trust or not _is_unsupported(error):
                 raise
             self._report_unsupported(error)
-            self._completions_to_verify, self._next_check_at = latest, time.monotonic() + UNSUPPORTED_CHECK_INTERVAL
+            self._completions_to_verify, self._next_check_at = latest, monotonic() + UNSUPPORTED_CHECK_INTERVAL
             return False
-        self._supported, self._next_check_at = True, time.monotonic() + CHECK_INTERVAL
+        self._supported, self._next_check_at = True, monotonic() + CHECK_INTERVAL
         if observation is not None:
             self._completions_to_verify = latest
             self._apply_observation(observation)
@@ -178,7 +178,7 @@ class FailoverDetector:
         return _Observation(now, server, mark, is_stored=False)
 
     def _has_lost_completion(self, connection: Any) -> bool:
-        now = time.monotonic()
+        now = monotonic()
         completions = [
             committed.completion
             for committed in (*self._completions_to_verify, *self._latest_completions)
@@ -196,7 +196,7 @@ class FailoverDetector:
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time
             self._completions_to_verify = self._latest_completions = ()
-        self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
+        self._cautious_since = -math.inf if mark.trusted else monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:
             name = self._display_name()  # a URL, or the name of the history's class

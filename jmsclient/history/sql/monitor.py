@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.sql.drivers import Transaction, driver_of
 from jmsclient.history.sql.watchdog import TICK, Watchdog
@@ -73,9 +74,9 @@ class HandlerMonitor(ABC):
 
     def _run(self) -> None:
         driver, context = self._driver, self._context
-        checked_at, session_checked_at = 0.0, time.monotonic()
+        checked_at, session_checked_at = 0.0, monotonic()
         while self._watching:
-            now, waiting_since, alive = time.monotonic(), driver.waiting_since, True
+            now, waiting_since, alive = monotonic(), driver.waiting_since, True
             if waiting_since is not None and now >= (last_alive_at := max(waiting_since, checked_at)) + context.limit:
                 try:
                     alive, checked_at = self._is_running() or driver.has_unread_data(), now

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import itertools
 import threading
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.sql.drivers import driver_of
 from jmsclient.system.fork import forks
@@ -41,7 +40,7 @@ class Watchdog:
         number = next(self._numbers)
         if self._fork_count != forks.number:
             self._reset_after_fork()
-        self._timers[number] = (time.monotonic() + seconds, action)
+        self._timers[number] = (monotonic() + seconds, action)
         if self._thread is None:
             self._start()
         return number
@@ -92,7 +91,7 @@ class Watchdog:
         while True:
             self._wakeup.wait(pause)
             with self._lock:
-                now = time.monotonic()
+                now = monotonic()
                 for number, (due, action) in self._timers.copy().items():
                     if due <= now and self._timers.pop(number, None) is not None:
                         with suppress(Exception):  # an error must not end the other timers

@@ -9,13 +9,12 @@ The pool's own timers use real time, so that a test's clock does not count its t
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Self
 
-from jmsclient.clock import Clock, SystemWakeup
+from jmsclient.clock import Clock, SystemWakeup, monotonic
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
@@ -188,7 +187,7 @@ class SharedSessions:
         with self._lock:
             if len(self) <= 1:
                 return False
-            self._limit_error, self._next_open_at = error, time.monotonic() + LIMIT_INTERVAL
+            self._limit_error, self._next_open_at = error, monotonic() + LIMIT_INTERVAL
         deadline = self._clock.deadline(LIMIT_INTERVAL / 2)
         if (session := self._take(_SessionRequest(self, None, False), deadline, deadline)) is not None:
             self._close([session])
@@ -234,7 +233,7 @@ class SharedSessions:
                     self._lent.append(session)
                     self._start_sweeper()
                 self._limit_error = limit_error
-                self._next_open_at = 0.0 if limit_error is None else time.monotonic() + LIMIT_INTERVAL
+                self._next_open_at = 0.0 if limit_error is None else monotonic() + LIMIT_INTERVAL
                 self._grant_requests()
         if session is not None and self._closed:
             self._close([session])
@@ -306,7 +305,7 @@ class SharedSessions:
                 self._idle.remove(session)
                 self._lent.append(session)
                 request.session, session.user = session, request.user
-            elif not self._closed and (now := time.monotonic()) >= self._next_open_at:
+            elif not self._closed and (now := monotonic()) >= self._next_open_at:
                 self._next_open_at = now + SLOW_OPEN
             elif self._idle:
                 continue

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager
 from selectors import EVENT_READ, EVENT_WRITE
@@ -12,6 +11,7 @@ from weakref import WeakKeyDictionary
 import psycopg
 from psycopg import pq
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError, HistorySetupError
 from jmsclient.history.failures import sqlstate
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, SET_SAVEPOINT, Result
@@ -149,7 +149,7 @@ class PsycopgDriver(PostgresqlDriver):
         try:
             wait_event = next(steps)
             while True:
-                self.waiting_since = self.waiting_since or time.monotonic()
+                self.waiting_since = self.waiting_since or monotonic()
                 if (ready := (yield wait_event)) and ready & wait_event & EVENT_WRITE:  # the server cannot tell that data is coming
                     self.waiting_since = None
                 wait_event = steps.send(ready)

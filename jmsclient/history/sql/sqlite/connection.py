@@ -11,11 +11,11 @@ import math
 import os
 import sqlite3
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim
@@ -92,10 +92,10 @@ class SqliteConnection:
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
         """Lend the connection in a write transaction. One time limit covers the wait for other threads and for other processes."""
-        deadline = time.monotonic() + self._timeout
+        deadline = monotonic() + self._timeout
         with self.locked(deadline) as connection:
             try:
-                connection.execute(f"PRAGMA busy_timeout = {max(1, int((deadline - time.monotonic()) * 1000))}")
+                connection.execute(f"PRAGMA busy_timeout = {max(1, int((deadline - monotonic()) * 1000))}")
                 connection.execute("BEGIN IMMEDIATE")
                 yield connection
                 connection.execute("COMMIT")
@@ -107,7 +107,7 @@ class SqliteConnection:
     def locked(self, deadline: float | None = None) -> Iterator[sqlite3.Connection]:
         """Lend the connection to this thread alone. Wait for it until `deadline`, or by default for the operation timeout."""
         acquired: list[bool] = []
-        timeout = self._timeout if deadline is None else max(0.0, deadline - time.monotonic())
+        timeout = self._timeout if deadline is None else max(0.0, deadline - monotonic())
         try:
             # Acquire the lock and record the result in a single C call. An exception from a signal handler then cannot occur
             # between the two steps and leave the lock held.

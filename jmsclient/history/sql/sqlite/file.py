@@ -12,6 +12,7 @@ import sqlite3
 import time
 from pathlib import Path
 
+from jmsclient.clock import monotonic
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.sql import notices, statements
 from jmsclient.system.boot_clock import BootClock
@@ -169,12 +170,12 @@ def _offset(connection: sqlite3.Connection, clock: BootClock) -> float:
 
 def _enable_wal(connection: sqlite3.Connection) -> None:
     """Switch to a write-ahead log, with retries, because SQLite does not always wait for the exclusive lock that this needs."""
-    deadline = time.monotonic() + OPERATION_TIMEOUT
+    deadline = monotonic() + OPERATION_TIMEOUT
     while True:
         try:
             connection.execute("PRAGMA journal_mode = WAL")
             return
         except sqlite3.OperationalError:
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 raise
             time.sleep(0.01)
