@@ -13,7 +13,11 @@ from jmsclient.trigger.state.history_client import HistoryCommands
 from jmsclient.trigger.state.work_item import WorkItem
 
 COMMANDS = HistoryCommands(
-    cast(Any, SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False, same_transaction=False)), "host:1"
+    cast(
+        Any,
+        SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False, same_transaction=False, has_stream_subscription=False),
+    ),
+    "host:1",
 )
 
 
