@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
 import psycopg
-import pymysql
 import pytest
 import sqlalchemy
 from sqlalchemy.orm import Session
@@ -460,8 +461,9 @@ def test_engine_on_an_unsupported_driver_is_refused_by_name(monkeypatch, tmp_pat
     engine.dispose()
 
 
-def test_driver_without_a_private_name_is_refused_when_connecting() -> None:
-    future_connection = type("Connection", (), {"__module__": pymysql.connections.__name__, "query": None, "close": lambda _: None})
+def test_driver_without_a_private_name_is_refused_when_connecting(monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, "pymysql", SimpleNamespace(Error=OSError))
+    future_connection = type("Connection", (), {"__module__": "pymysql.connections", "query": None, "close": lambda _: None})
     with SqlHistory(future_connection) as history, pytest.raises(ConfigurationError, match=r"version of pymysql .* no '_sock'"):
         history.claim(QUEUE, "1")
 
