@@ -112,6 +112,7 @@ def _fit_source(config: SimpleNamespace) -> None:
     if config.stream:
         config.source, config.subscription, config.adopt, config.selector = "queue", "billing", None, None
         config.transacted, config.history, config.non_persistent = False, True, "check"
+        config.in_doubt = config.in_doubt.replace("redeliver", "park")  # a stream has no delivery limit that would end it
     if config.subscription and config.source == "topic":
         config.source = "queue"  # with a subscription the first source is a topic, which must behave like a queue
     config.adopt = config.subscription and config.adopt
