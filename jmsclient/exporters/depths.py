@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Mapping
-from contextlib import suppress
-from functools import partial
 
 from jmsclient.concurrency.queries import CachedQuery
 from jmsclient.errors import JmsClientError
@@ -22,23 +22,35 @@ class DepthQuery:
     """Queries the broker in the background, so that an unresponsive broker cannot make a scrape time out. Thread-safe."""
 
     def __init__(self, worker: HasTriggers) -> None:
-        self._query = CachedQuery(partial(_query_depths, worker), max_age=CACHE_TTL)
+        self._worker = worker
+        self._query = CachedQuery(self._read_all, max_age=CACHE_TTL)
+        self._latest: dict[str, DestinationStatistics] = {}
+        self._answered_at = -math.inf
 
     def __call__(self) -> Depths:
-        """Return the statistics. If the query fails or is late, return none instead of stale values."""
+        """Return the statistics, or none instead of stale values if the query fails or the broker stops answering.
+
+        Reading many destinations can outlast a scrape. Those that the query has not reached yet keep their previous values.
+        """
         query = self._query.refresh()
-        return query.future.result() if query.wait(BROKER_TIMEOUT) and query.future.exception() is None else {}
+        if query.wait(BROKER_TIMEOUT):
+            is_current = query.future.exception() is None
+        else:
+            is_current = self._answered_at > max(query.started, time.monotonic() - BROKER_TIMEOUT)
+        return self._latest.copy() if is_current else {}
 
-
-def _query_depths(worker: HasTriggers) -> Depths:
-    triggers = list(worker.triggers.values())
-    transport = triggers[0].transport if triggers else None
-    if transport is None or not transport.capabilities.administration:
-        return {}
-    administration = transport.administration()
-    destinations = {str(destination): destination for trigger in triggers for destination in trigger.declaration.destinations}
-    depths = {}
-    for uri, destination in destinations.items():
-        with suppress(JmsClientError):  # for example, the user lacks permission to read this destination's statistics
-            depths[uri] = administration.statistics(destination)
-    return depths
+    def _read_all(self) -> None:
+        triggers = list(self._worker.triggers.values())
+        transport = triggers[0].transport if triggers else None
+        if transport is None or not transport.capabilities.administration:
+            self._latest.clear()
+            return
+        administration = transport.administration()
+        destinations = {str(destination): destination for trigger in triggers for destination in trigger.declaration.destinations}
+        self._latest = {uri: statistics for uri, statistics in self._latest.items() if uri in destinations}
+        for uri, destination in destinations.items():
+            try:
+                self._latest[uri] = administration.statistics(destination)
+                self._answered_at = time.monotonic()
+            except JmsClientError:  # for example, the user lacks permission to read this destination's statistics
+                self._latest.pop(uri, None)
