@@ -130,6 +130,8 @@ class Lane:
         except BaseException:
             self.close_session()
             raise
+        self.stream = declaration.destination if receiver.is_stream else None
+        """The lane's destination, if the broker reports that it is a stream."""
         self.resume_state = receiver.resume_state
         """The state for the lane that replaces this one, such as the position in a stream."""
         default = receiver.default_read_ahead

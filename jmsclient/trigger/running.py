@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Literal
 from jmsclient.clock import Clock, Duration
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
-from jmsclient.destination import Topic, display_name
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
@@ -223,6 +223,11 @@ class RunningTrigger:
     @property
     def _lanes(self) -> tuple[Lane, ...]:
         return tuple(lane for pool in self._pools for lane in pool.lanes)
+
+    @property
+    def streams(self) -> set[Destination]:
+        """The destinations that the broker reports as streams (not for applications)."""
+        return {lane.stream for lane in self._lanes if lane.stream is not None}
 
     @property
     def pipeline(self) -> Pipeline:

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from uuid import uuid4
 
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.destination import Topic, display_name
+from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory
@@ -60,7 +60,7 @@ def _warn(worker: str, store: str, namespace: str, advice: str) -> None:
 def namespace_remedy(worker: str) -> str:
     """Return how a worker leaves the default namespace, and what happens to its rows."""
     if worker == "default":
-        change = "Set Worker(name=…), and pass the same name as namespace= to a history object"
+        change = "Set Worker(name=…) (NAMESPACE under Django), and pass the same name as namespace= to a history object"
     else:
         change = f"Pass namespace={worker!r} to the history"
     return (
@@ -100,13 +100,33 @@ class AnnouncedSource:
 class Announcement:
     """The topics and streams that one run consumes with one history. Its methods raise the history's errors."""
 
-    def __init__(self, worker: str, history: DocumentHistory, sources: Sequence[AnnouncedSource]) -> None:
+    def __init__(self, worker: str, history: DocumentHistory) -> None:
         self._worker = worker
         self._history = history
-        self._sources = sources
+        self._sources: tuple[AnnouncedSource, ...] = ()
         self._key = uuid4().hex
         self._is_posted = False
         self._is_reported = False
+
+    def add(self, sources: Sequence[AnnouncedSource]) -> None:
+        """Announce more sources. Raises ConfigurationError for a collision."""
+        self._sources += tuple(sources)
+        self._refuse_collision()  # before posting, so that a refused service cannot get another one refused
+        self.post()
+        self._refuse_collision()  # of two services that start together, at least one sees the other
+        if self._worker == "default":
+            self._warn_of_unnamed(sources)
+
+    def _warn_of_unnamed(self, sources: Sequence[AnnouncedSource]) -> None:
+        """Warn of another worker without a name. It may be a replica, so this one is not refused."""
+        unnamed = [other for worker, other in self._others() if worker == self._worker and other.subscription is None]
+        for own in sources:
+            if any(map(own.collides_with, unnamed)):
+                text = (
+                    f"another running worker without a name also consumes {display_name(own.address)} in the history's namespace "
+                    f"'default'. If that is another service, each skips the other's messages. {namespace_remedy(self._worker)}"
+                )
+                emit("worker", "namespace_unnamed", text, level=logging.WARNING, worker=self._worker, namespace="default")
 
     def post(self) -> None:
         text = json.dumps({"worker": self._worker, "owner": this_process(), "sources": list(map(asdict, self._sources))})
@@ -121,7 +141,7 @@ class Announcement:
             self._history.notices.post(CONSUMERS, self._key, "", 0.0)
         _local_announcements.pop(self._key, None)
 
-    def refuse_collision(self) -> None:
+    def _refuse_collision(self) -> None:
         """Raise ConfigurationError for a collision, unless a replica is running already: refusing this one would not end it."""
         others = self._others()
         if all(worker != self._worker for worker, _ in others) and (text := self._collision(others)):
@@ -164,25 +184,50 @@ class NamespaceGuard:
     """Announces a run's topics and streams from `start` until `stop`. An unavailable history is tried again later."""
 
     def __init__(self, worker: str, declarations: Sequence[Declaration], client_id: str | None) -> None:
-        self._announcements = [
-            Announcement(worker, history, sources)
-            for history in _histories(declarations)
-            if history.namespace == "default" and (sources := _sources(declarations, history, client_id))
-        ]
+        self._worker = worker
+        self._declarations = declarations
+        self._client_id = client_id
+        self._announcements: dict[int, Announcement] = {}  # by the `id` of the history
         self._stopped = SYSTEM_CLOCK.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-namespace", daemon=True)
 
     def start(self) -> None:
         """Raise ConfigurationError if another running service would take this one's messages. Call `stop` in any case."""
-        try:
-            for announcement in self._announcements:
-                with suppress(HistoryUnavailableError):
-                    announcement.refuse_collision()  # before posting, so that a refused service cannot get another one refused
-                    announcement.post()
-                    announcement.refuse_collision()  # of two services that start together, at least one sees the other
-        finally:
-            if self._announcements:
-                self._thread.start()
+        for history in _histories(self._declarations):
+            sources = [
+                self._source(declared, source, is_stream=source.offset is not None)
+                for declared in self._declarations
+                if declared.history is history
+                for source in declared.destinations
+                if isinstance(source, Topic) or source.offset is not None
+            ]
+            self._announce(history, sources)
+
+    def add_streams(self, declared: Declaration, streams: Iterable[Destination]) -> None:
+        """Announce a started trigger's streams without an offset, which look like queues until then. Raises as `start` does."""
+        if declared.history is not None:
+            self._announce(
+                declared.history, [self._source(declared, each, is_stream=True) for each in streams if each.offset is None]
+            )
+
+    def _source(self, declared: Declaration, source: Destination, *, is_stream: bool) -> AnnouncedSource:
+        return AnnouncedSource(
+            address=source.address,
+            is_stream=is_stream,
+            trigger=declared.name,
+            selector=declared.selector,
+            subscription=declared.subscription,
+            client_id=self._client_id,
+        )
+
+    def _announce(self, history: DocumentHistory, sources: Sequence[AnnouncedSource]) -> None:
+        if history.namespace != "default" or not sources:
+            return
+        announcement = self._announcements.setdefault(id(history), Announcement(self._worker, history))
+        if self._thread.ident is None:
+            self._thread.start()
+        with suppress(HistoryUnavailableError):
+            announcement.add(sources)
 
     def stop(self) -> None:
         """Withdraw the announcements. Waits at most `STOP_TIMEOUT` for an unresponsive history."""
@@ -192,27 +237,10 @@ class NamespaceGuard:
 
     def _run(self) -> None:
         while not self._stopped.wait(REFRESH_INTERVAL):
-            for announcement in self._announcements:
+            for announcement in list(self._announcements.values()):
                 with suppress(JmsClientError):
                     announcement.post()
                     announcement.report_collision()
-        for announcement in self._announcements:
+        for announcement in list(self._announcements.values()):
             with suppress(JmsClientError):  # the announcement will expire instead
                 announcement.withdraw()
-
-
-def _sources(declarations: Iterable[Declaration], history: DocumentHistory, client_id: str | None) -> list[AnnouncedSource]:
-    return [
-        AnnouncedSource(
-            address=source.address,
-            is_stream=source.offset is not None,
-            trigger=declared.name,
-            selector=declared.selector,
-            subscription=declared.subscription,
-            client_id=client_id,
-        )
-        for declared in declarations
-        if declared.history is history
-        for source in declared.destinations
-        if isinstance(source, Topic) or source.offset is not None
-    ]

@@ -221,6 +221,8 @@ class WorkerRun:
             if self._start_cancelled():
                 raise StoppedEarly
             self._start_trigger(declaration)
+            if self._namespace_guard is not None:
+                self._namespace_guard.add_streams(declaration, self.triggers[declaration.name].streams)
         if settings["control"] is not None:
             self._control = ControlSocket(settings["control"], partial(handle_request, self))
             self._control.start()

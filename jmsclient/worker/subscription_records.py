@@ -45,7 +45,7 @@ def _separation(worker: str, history: DocumentHistory) -> str:
     """Return the advice for two services that share the history."""
     risk = "or each message runs in only one of them"
     if history.namespace == worker:
-        return f"give each its own Worker(name=…) and namespace, {risk}"
+        return f"give each its own Worker(name=…) and namespace (NAMESPACE under Django), {risk}"
     if history.has_chosen_namespace:
         return f"give each history its own namespace=, {risk}"
     return f"each needs its own namespace, {risk}. {namespace_remedy(worker)}"

@@ -15,7 +15,7 @@ from functools import partial
 
 import pytest
 
-from jmsclient import Queue, Retry, Status, TransientError, Worker, connect
+from jmsclient import ConfigurationError, Queue, Retry, Status, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.contract import HistoryTransaction
@@ -257,6 +257,21 @@ def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, strea
         assert trigger.running
     assert runs == {"first": 20}
     assert any(event.name == "not_spread" for event in emitted)
+
+
+@pytest.mark.rule("TR-33")
+def test_second_service_on_a_stream_without_an_offset_is_refused(url, stream, tmp_path):
+    def service(name, source):
+        worker = Worker(url, name=name, history=history)
+        worker.trigger(source, name="book")(lambda: None)
+        return worker
+
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
+        for first, second in ((stream, stream), (stream, f"{stream}?offset=next"), (f"{stream}?offset=next", stream)):
+            with service("billing", first), service("billing", first), pytest.raises(ConfigurationError, match="also consumes"):
+                service("shipping", second).start()
+        with service("billing", f"{stream}.queue"), service("shipping", f"{stream}.queue") as shipping:
+            assert shipping.running
 
 
 def edit_position(history, stream, **fields):

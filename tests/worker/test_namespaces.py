@@ -135,6 +135,21 @@ def test_worker_without_a_name_is_another_service(service, stack, tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("name", "namespace", "settings", "warnings"),
+    [
+        (None, None, {}, 1),
+        (None, None, {"destination": "orders"}, 0),
+        (None, None, {"subscription": "shared"}, 0),
+        (None, "default", {}, 0),
+        ("billing", None, {}, 0),
+    ],
+)
+def test_second_worker_without_a_name_is_warned(service, history, events, name, namespace, settings, warnings):
+    with service(name, history(namespace=namespace), **settings), service(name, history(namespace=namespace), **settings):
+        assert ["Set Worker(name=…)" in text for text in texts(events, "namespace_unnamed")] == [True] * warnings
+
+
+@pytest.mark.parametrize(
     ("first", "second"),
     [
         ({"destination": "orders", "name": "handle"}, {"destination": "parcels", "name": "handle"}),
