@@ -116,7 +116,7 @@ async def test_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, pref
 async def test_abandoned_async_for_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, end: str
 ) -> None:
-    await producer.send_many("abc")
+    await producer.send_many(list("abc"))
     consumer = await session.create_consumer(queue, options=ConsumerOptions(idle_timeout=3600))
     working = asyncio.Event()
 
@@ -149,7 +149,7 @@ async def test_abandoned_async_for_releases_its_messages(
 async def test_tasks_sharing_an_iterator_do_not_acknowledge_each_others_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
-    await producer.send_many("ab")
+    await producer.send_many(list("ab"))
     messages, received = aiter(await session.create_consumer(queue)), []
 
     async def work() -> None:

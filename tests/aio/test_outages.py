@@ -69,7 +69,7 @@ async def test_permanent_failure_reaches_every_task_and_exception_listener(backe
 async def test_suspended_store_owner_does_not_block_event_loop(tmp_path: Path) -> None:
     with store_owner_process(tmp_path / "store") as (url, owner):
         async with aio.connect(url) as connection, connection.create_session() as session:
-            await (await session.create_producer("q")).send_many("ab")
+            await (await session.create_producer("q")).send_many(list("ab"))
             consumer = await session.create_consumer("q")
             await consumer.receive()
             await async_wait_until(lambda: consumer.read_ahead.buffered_messages)

@@ -59,7 +59,7 @@ async def test_several_tasks_iterate_one_consumer_until_close(
     ):
         for _ in range(4):
             group.create_task(work())
-        sent = await producer.send_many("x" * 20)
+        sent = await producer.send_many(["x"] * 20)
         await async_wait_until(lambda: len(got) == 20)
     assert sorted(got) == sorted(sent)
     assert await remaining_messages(connection, queue) == []
@@ -71,7 +71,7 @@ async def test_every_receive_no_wait_polls_the_broker(
     session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int
 ) -> None:
     consumer = await session.create_consumer(queue, prefetch=prefetch)
-    await producer.send_many("abc")
+    await producer.send_many(list("abc"))
     results = await asyncio.gather(*[consumer.receive_no_wait() for _ in range(5)])
     assert sorted(message.body for message in results if message) == ["a", "b", "c"]
     waiting = asyncio.create_task(consumer.receive())
@@ -82,7 +82,7 @@ async def test_every_receive_no_wait_polls_the_broker(
 
 @pytest.mark.rule("IF-41")
 async def test_full_buffer_lets_other_tasks_run(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
-    await producer.send_many("x" * 1000)
+    await producer.send_many(["x"] * 1000)
     consumer = await session.create_consumer(queue, prefetch=1000, options=jmsclient.ConsumerOptions(buffer_bytes=1 << 30))
     await consumer.receive()
     await async_wait_until(lambda: consumer.read_ahead.buffered_messages == 999)
@@ -151,7 +151,7 @@ async def test_stop_start_and_quiesce_apply_to_waiting_receives(
 async def test_garbage_collected_consumer_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
-    await producer.send_many("ab")
+    await producer.send_many(list("ab"))
     async for _ in await session.create_consumer(queue):
         break
     assert sorted(await remaining_messages(connection, queue, 2)) == [("a", 2), ("b", 1)]
@@ -179,7 +179,7 @@ from jmsclient import aio
 
 async def main():
     session = await (await aio.connect({url!r})).create_session()
-    await (await session.create_producer("q")).send_many("abc")
+    await (await session.create_producer("q")).send_many(list("abc"))
     async for message in await session.create_consumer("q"):
         if message.body == "b":
             signal.raise_signal(signal.SIGINT)

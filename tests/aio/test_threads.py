@@ -61,7 +61,7 @@ async def test_acknowledge_uses_no_pool_thread(connection: aio.Connection, produ
     consumer = await (await connection.create_session(AcknowledgeMode.CLIENT)).create_consumer(queue)
     await producer.send("a")
     with no_thread_waits():
-        await producer.send_many("bc")
+        await producer.send_many(list("bc"))
         await (await consumer.receive()).acknowledge()
 
 

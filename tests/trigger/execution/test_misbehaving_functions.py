@@ -134,7 +134,7 @@ def test_monitor_is_called_again_after_any_exception(backend: ScriptedBackend, e
 
 @pytest.mark.rule("TR-48")
 def test_system_exit_in_body_conversion_fails_only_that_message(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
-    def converter(hint: Any) -> Callable[[Any], Any]:
+    def converter(hint: Any, problems: object = None) -> Callable[[Any], Any]:
         def convert(body: Any) -> Any:
             if body == "bad":
                 raise SystemExit(1)
