@@ -12,6 +12,7 @@ from jmsclient import (
     ConfigurationError,
     ConsumerOptions,
     DefaultReadAhead,
+    Delivery,
     JmsClientError,
     Message,
     Retry,
@@ -191,3 +192,20 @@ def test_text_for_other_flags_and_choices_is_parsed():
 def test_invalid_argument_is_named(connection, name, call):
     with pytest.raises(JmsClientError, match=f"{name}="):
         call(connection.create_session())
+
+
+def test_send_of_a_delivery_may_be_awaited_or_returned(jms):
+    worker = Worker(history="memory:")
+
+    @worker.trigger("orders")
+    async def book(order: str, delivery: Delivery):
+        await delivery.send("invoices", order, time_to_live=MINUTE)
+
+    @worker.trigger("invoices")
+    def post(invoice: str, delivery: Delivery):
+        return delivery.send("letters", invoice, delivery_delay=NOW)
+
+    jms.run(worker)
+    jms.send("orders", "tea")
+    jms.settled()
+    assert jms.receive("letters").body == "tea"

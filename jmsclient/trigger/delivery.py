@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from _thread import get_ident
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Self, Unpack
 
 from jmsclient.aio import Session as AsyncSession
-from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import IllegalStateError
@@ -19,6 +19,7 @@ from jmsclient.jms.sending.producer_pool import SendArguments
 from jmsclient.jms.sending.replies import prepare_reply
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, MessageKind, PropertyValue
+from jmsclient.options import checked_flag
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.trigger.decision import was_rolled_back
 
@@ -37,6 +38,19 @@ class PendingMessage:
     """Whether `Delivery.reply` has chosen the destination."""
 
 
+class Queued:
+    """The result of `Delivery.send`. It is false like None, and awaiting it has no effect, so `await` is optional."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+    def __bool__(self) -> bool:
+        return False
+
+
+QUEUED = Queued()
 HANDLER_RETURNED = (
     "the handler of this message has returned; "
     "to send from a thread or task that outlives it, use a producer of your own connection"
@@ -218,9 +232,9 @@ class Delivery:
         content_encoding: str | None = None,
         persistent: bool | None = None,
         priority: int | None = None,
-        time_to_live: float | None = None,
-        delivery_delay: float | None = None,
-    ) -> None:
+        time_to_live: Duration | None = None,
+        delivery_delay: Duration | None = None,
+    ) -> Queued:
         """Queue a message to be sent after the handler returns. Never blocks. If the handler raises, nothing is sent.
 
         An `on_commit` callback of a Django `HistoryTransaction` may call this too, but a crash after the commit loses that message.
@@ -239,6 +253,9 @@ class Delivery:
             priority: From 0 (lowest) to 9.
             time_to_live: Seconds until the message expires.
             delivery_delay: Seconds before the message may be delivered.
+
+        Returns:
+            An object that may be awaited, which has no effect.
 
         Raises:
             ConfigurationError: An argument is invalid.
@@ -265,10 +282,11 @@ class Delivery:
         target = parse_destination(destination)
         if not priority is time_to_live is delivery_delay is None:  # validate now, so that the handler gets the error
             SendOptions(target, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay or 0.0)
+            time_to_live, delivery_delay = to_seconds(time_to_live), to_seconds(delivery_delay)
         pending = PendingMessage(
             destination=target,
             message=message,
-            persistent=persistent,
+            persistent=None if persistent is None else checked_flag("persistent", persistent),
             priority=priority,
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
@@ -276,12 +294,13 @@ class Delivery:
         )
         if late_sender is not None:
             late_sender(pending)
-            return
+            return QUEUED
         self._pending.append(pending)
         if self._was_queued_after_return(pending):
             raise IllegalStateError(SEND_AFTER_RETURN)
+        return QUEUED
 
-    def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> None:
+    def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> Queued:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
 
         A reply declares no queue. If the requester's temporary queue has gone, the reply is logged and dropped.
@@ -292,6 +311,9 @@ class Delivery:
                 message id. "webmethods" tries the properties `wm_tag` and `uuid` before the message id. "ibm_mq" sends an
                 MQMT_REPLY, and follows the report options of a request without an MQRFH2 header. Default: the provider's rule.
             **arguments: As for `send`. By default the reply has the request's persistence.
+
+        Returns:
+            An object that may be awaited, which has no effect.
 
         Raises:
             InvalidDestinationError: The message has no `reply_to`, or one that is not a plain queue or topic.
