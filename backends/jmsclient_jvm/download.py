@@ -89,7 +89,8 @@ def _download_with_maven(program: str, jars: list[Jar], folder: Path, report: Ca
     command = [program, "--batch-mode", "--quiet", _COPY_GOAL]
     result = subprocess.run(command, cwd=folder, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
     if result.returncode or not all((folder / jar.file_name).exists() for jar in jars):
-        lines = (result.stdout + result.stderr).strip().splitlines() or [f"exit code {result.returncode}"]
+        output = (result.stdout + result.stderr).replace("\x1b[0m", "")  # Debian's Maven resets the colour even in batch mode
+        lines = output.strip().splitlines() or [f"exit code {result.returncode}"]
         reason = printable(next((line for line in lines if "[ERROR]" in line), lines[0]), 600)
         raise JmsClientError(f"mvn did not download the jars: {reason}; check Maven's settings.xml, or give --repository")
     yield from jars

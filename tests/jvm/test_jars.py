@@ -136,7 +136,7 @@ def test_refusal_names_the_remedy_and_creates_nothing(jars, lib, client, options
 @pytest.mark.parametrize(
     ("script", "error"),
     [
-        ("echo '[ERROR] 401 Unauthorized'; exit 1", "mvn did not download the jars: [ERROR] 401 Unauthorized"),
+        ("echo '\x1b[0m[ERROR] 401 Unauthorized'; exit 1", "mvn did not download the jars: [ERROR] 401 Unauthorized"),
         ("echo other > client-1.0.jar", "mvn did not download the jars: exit code 0"),
         ("echo other > client-1.0.jar; echo other > api-1.0.jar", "has the SHA-256 sum"),
     ],
