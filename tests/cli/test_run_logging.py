@@ -1,0 +1,71 @@
+"""Tests that the application's logging configuration takes effect under `jmsclient run`."""
+
+from __future__ import annotations
+
+import json
+import signal
+
+import pytest
+
+APP = """
+import contextlib, logging, logging.config, sys
+from jmsclient import Worker, connect
+
+CONSOLE = {{"version": 1, "handlers": {{"console": {{"class": "logging.StreamHandler"}}}}}}
+{at_import}
+
+@contextlib.contextmanager
+def lifespan(worker):
+    {at_start}
+    with connect("embedded:") as connection:
+        connection.send("orders", "tea")
+        yield
+
+worker = Worker("embedded:", history=None, lifespan=lifespan)
+
+@worker.trigger("orders")
+def book(order: str):
+    logging.getLogger("shop").debug("details")
+    logging.getLogger("shop").info("booking")
+    print("handled")
+"""
+
+
+def run(jmsclient, *options, at_import="", at_start="pass"):
+    jmsclient.write("app.py", APP.format(at_import=at_import, at_start=at_start))
+    running = jmsclient.start("run", "app:worker", *options)
+    running.wait_for("handled")
+    running.signal(signal.SIGTERM)
+    assert running.wait_for_exit() == 0, running.text()
+    return running.text()
+
+
+@pytest.mark.parametrize("moment", ["at_import", "at_start"])
+def test_basic_config_takes_effect(jmsclient, moment):
+    code = "logging.info('early'); logging.basicConfig(filename='app.log', level='DEBUG', format='> %(message)s')"
+    output = run(jmsclient, **{moment: code})
+    log = (jmsclient.folder / "app.log").read_text()
+    assert (log.count("> details"), log.count("runs orders")) == (1, 1)
+    assert (output.count("early"), output.count("booking")) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "logging.config.dictConfig({**CONSOLE, 'root': {'handlers': ['console'], 'level': 'INFO'}})",
+        "logging.config.dictConfig({**CONSOLE, 'root': {'level': 'INFO'}})",
+        "logging.config.dictConfig({**CONSOLE, 'loggers': {'shop': {'handlers': ['console']}}})",
+        "logging.root.addHandler(logging.StreamHandler(sys.stdout))",
+        "logging.getLogger('shop').addHandler(logging.NullHandler())",
+        "quiet = logging.StreamHandler(); quiet.setLevel('ERROR'); logging.root.addHandler(quiet)",
+    ],
+)
+def test_no_line_is_lost_or_doubled(jmsclient, code):
+    output = run(jmsclient, at_start=code)
+    assert (output.count("booking"), output.count("runs orders")) == (1, 1), output
+
+
+def test_level_alone_keeps_the_format_and_the_flag_still_governs_the_library(jmsclient):
+    output = run(jmsclient, "--log-format", "json", "--log-level", "warning", at_import="logging.basicConfig(level='DEBUG')")
+    assert "details" in [json.loads(line)["message"] for line in output.splitlines() if line.startswith("{")]
+    assert "runs orders" not in output
