@@ -13,7 +13,8 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.state.call_record import CANCELLED, RECORDED, RETURNED, SUCCEEDED
+from jmsclient.trigger.policies.stop_signals import is_from_stopped_subprocess
+from jmsclient.trigger.state.call_record import CANCELLED, FAILED, RECORDED, RETURNED, SUCCEEDED, CallPhase
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -107,11 +108,14 @@ class CallResults:
             in_flight.complete_all(items)
 
     def _fail(self, item: WorkItem) -> None:
-        assert item.call.error is not None
-        if item.call.state is CANCELLED:
+        call = item.call
+        assert call.error is not None
+        if call.state is CANCELLED:
             self._shutdown.release_cancelled(item)
+        elif call.state is FAILED and call.failed_in is CallPhase.HANDLER and is_from_stopped_subprocess(call.error):
+            self._policy_runner.begin(item, self._shutdown.subprocess_stopped(item, call.error))
         else:
-            self._policy_runner.begin(item, self._failure_policy.handler_failed(item, item.call.error))
+            self._policy_runner.begin(item, self._failure_policy.handler_failed(item, call.error))
 
     def _resolver_ended(self, call: ResolverCall) -> None:
         if call.interrupted and not call.timed_out:

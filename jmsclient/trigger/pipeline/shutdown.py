@@ -26,8 +26,10 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.failures import FailurePolicy
+from jmsclient.trigger.policies.stop_signals import SIGNAL_DELAY
 from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.effects import PolicySteps, Redeliver, Wait
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -231,6 +233,22 @@ class Shutdown:
             self._policy_runner.begin(item, self._failure_policy.history_policy.cancelled(item))
         else:
             self._in_flight.release(item, RETRY)
+
+    def subprocess_stopped(self, item: WorkItem, error: BaseException) -> PolicySteps:
+        """Release a message as after a crash, if the signal that ended its handler's subprocess also stops the worker.
+
+        A taken message fails as usual, because releasing it would lose it.
+        """
+        if not self.requested:
+            yield Wait(SIGNAL_DELAY, interruptible=True)
+        if not self.requested or (item.is_taken and not self._declaration.transacted):
+            return (yield from self._failure_policy.handler_failed(item, error))
+        self._unfinished += 1
+        text = f"is released to the broker, because the stop signal ended its handler's subprocess ({type(error).__name__})"
+        self._in_flight.emit("cancelled", item, logging.WARNING, text)
+        if self._declaration.same_transaction:
+            return (yield from self._failure_policy.history_policy.cancelled(item))
+        return Redeliver(RETRY)
 
     def roll_back_waiting_call(self) -> bool:
         """Fail a transacted call that is waiting for the broker and has not begun its commit. Return whether there was such a call.
