@@ -7,6 +7,7 @@ that runs the trigger applies it.
 from __future__ import annotations
 
 import getpass
+import os
 import socket
 import time
 from collections import Counter
@@ -232,8 +233,12 @@ def _decide(store: DocumentHistory, messages: list[ParkedMessage], decision: str
 
 
 def current_user() -> str:
-    """Return the user who runs this command, as `USER@HOST`."""
-    return f"{getpass.getuser()}@{socket.gethostname()}"
+    """Return the user who runs this command, as `USER@HOST`. A user without a name, as in many containers, is `uid-N`."""
+    try:
+        user = getpass.getuser()
+    except (ImportError, KeyError, OSError):
+        user = f"uid-{os.getuid()}" if hasattr(os, "getuid") else "unknown"
+    return f"{user}@{socket.gethostname()}"
 
 
 def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, source: str | None, id_: str) -> ParkedMessage:

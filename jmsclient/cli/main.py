@@ -15,6 +15,8 @@ import click
 
 from jmsclient.errors import ConfigurationError, JmsClientError, StoreError, UnsupportedFeatureError, printable
 from jmsclient.system.migration import without_migration
+from jmsclient.system.signals import obey_signals_as_pid_1
+from jmsclient.system.stream_guard import StreamGuard
 from jmsclient.system.streams import use_utf8_output
 
 DONE, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130
@@ -83,6 +85,8 @@ class LazyGroup(click.Group):
         # migration, because the application may send messages during the import.
         elif args[0] == "config":
             ctx.with_resource(without_migration("history"))
+        elif args[0] == "run" or args[:2] == ["outbox", "run"]:
+            ctx.with_resource(StreamGuard())
         name, command, rest = super().resolve_command(ctx, args)
         if isinstance(command, click.Group):
             _require_command(click.Context(command, ctx, name, resilient_parsing=ctx.resilient_parsing), rest)
@@ -108,6 +112,7 @@ def jmsclient() -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit code. `arguments` defaults to those of the process."""
+    obey_signals_as_pid_1()
     use_utf8_output()
     try:
         result = jmsclient.main(arguments, prog_name="jmsclient", standalone_mode=False, windows_expand_args=False)

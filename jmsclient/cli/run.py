@@ -94,7 +94,7 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
 def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
     for url, attach_url in assignment.urls.items():
         redirect(url, attach_url)
-    worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
+    worker = _load(address, app_dir, {**flags, "control": assignment.control_socket})
     config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
     config_of(worker).spare_triggers = assignment.spares
     with reporting_liveness(worker, assignment.liveness_file):

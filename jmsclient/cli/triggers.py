@@ -5,12 +5,11 @@ Rules: TR-59, TR-61, TR-65.
 
 from __future__ import annotations
 
-import getpass
-import socket
 from typing import Any
 
 import click
 
+from jmsclient.cli.in_doubt import current_user
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.destination import display_name
@@ -102,7 +101,7 @@ def _change_state(verb: str, names: tuple[str, ...], everything: bool, control: 
 def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0) -> list[dict[str, Any]]:
     from jmsclient.worker.control import send_request
 
-    return send_request(control, verb, list(names), by=f"{getpass.getuser()}@{socket.gethostname()}", grace=grace)
+    return send_request(control, verb, list(names), by=current_user(), grace=grace)
 
 
 def _row(status: dict[str, Any]) -> list[str]:

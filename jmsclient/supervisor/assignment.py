@@ -26,6 +26,7 @@ class Assignment:
     Connections that handlers open then also use the parent's store.
     """
     socket_prefix: str
+    """Empty if no folder is writable. The child then has no sockets and no liveness file."""
 
     def socket(self, purpose: str) -> str:
         """Return the path of the child's socket for `purpose`. Separate sockets keep a slow request from blocking other kinds of
@@ -34,9 +35,14 @@ class Assignment:
         return f"{self.socket_prefix}.{purpose}"
 
     @property
-    def liveness_file(self) -> Path:
+    def control_socket(self) -> str | None:
+        """The path of the child's control socket."""
+        return self.socket("control") if self.socket_prefix else None
+
+    @property
+    def liveness_file(self) -> Path | None:
         """The file that the child touches while it is healthy."""
-        return Path(f"{self.socket_prefix}.alive")
+        return Path(f"{self.socket_prefix}.alive") if self.socket_prefix else None
 
     @property
     def parent_socket(self) -> str:

@@ -37,7 +37,8 @@ def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> 
 def pass_to_parent(assignment: Assignment, request: OperatorRequest) -> None:
     """Forward a request to this child's parent, which applies it to children that start later."""
     with suppress(StoreError):  # an unresponsive parent must not prevent the operator's request
-        call(assignment.parent_socket, dict(request), SOCKET_TIMEOUT)
+        if assignment.socket_prefix:
+            call(assignment.parent_socket, dict(request), SOCKET_TIMEOUT)
 
 
 def forward_to_children(slots: Sequence[ProcessSlot], message: Any) -> dict[str, Any]:

@@ -23,14 +23,15 @@ The limit is a count instead of a duration, so that no child is killed after the
 
 
 @contextmanager
-def reporting_liveness(worker: Worker, file: Path) -> Iterator[None]:
+def reporting_liveness(worker: Worker, file: Path | None) -> Iterator[None]:
     """Report this child's liveness until the block ends."""
     ended, health = threading.Event(), Health(worker)
 
     def report() -> None:
         while not health.stuck_triggers():
             with suppress(OSError):  # the parent ignores a missing file
-                file.touch()
+                if file is not None:
+                    file.touch()
             if ended.wait(CHECK_INTERVAL):
                 return
         worker.request_stop()

@@ -6,12 +6,15 @@ it, so a crashing handler cannot take down the store.
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import os
+from contextlib import ExitStack, suppress
 from functools import partial
 from tempfile import TemporaryDirectory
 from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.errors import ConfigurationError
+from jmsclient.events import logger_of
 from jmsclient.exporters.journal import SharedJournal
 from jmsclient.jms.connection import connect
 from jmsclient.supervisor.assignment import Assignment
@@ -26,6 +29,16 @@ from jmsclient.worker.worker import config_of
 
 POLL_INTERVAL = 0.1
 """Seconds between checks of the children."""
+NO_FOLDER = "no temporary folder is writable; mount one, and name it in TMPDIR"
+
+
+def _private_folder(resources: ExitStack, control: str | None) -> str | None:
+    """Create the folder for the children's sockets, or return None. A read-only container usually still has /dev/shm."""
+    beside_control = None if control is None else os.path.dirname(os.path.abspath(control))
+    for parent in (None, os.environ.get("XDG_RUNTIME_DIR"), "/dev/shm", beside_control):  # noqa: S108  # gets a private subfolder
+        with suppress(OSError):
+            return resources.enter_context(TemporaryDirectory(prefix="jmsclient-", dir=parent))
+    return None
 
 
 class Supervisor:
@@ -53,15 +66,21 @@ class Supervisor:
                 resources.callback(journal.stop)
             if urls:
                 resources.enter_context(connect(settings["url"]))
-            folder = resources.enter_context(TemporaryDirectory(prefix="jmsclient-"))
+            folder = _private_folder(resources, settings["control"])
+            if folder is None:
+                if settings["control"] is not None or settings["http"] is not None:
+                    raise ConfigurationError(f"--workers with --http or --control: {NO_FOLDER}")
+                logger_of("worker").warning("a frozen process will not be replaced: %s", NO_FOLDER)
             plan = distribute_triggers(self.worker, settings["workers"])
             for number, names in enumerate(plan, 1):
                 spares = [name for name in names if number > 1 and name in plan[0]]
-                assignment = Assignment(
-                    triggers=dict.fromkeys(names, "enabled"), spares=spares, urls=urls, socket_prefix=f"{folder}/{number}"
-                )
+                prefix = "" if folder is None else f"{folder}/{number}"
+                assignment = Assignment(triggers=dict.fromkeys(names, "enabled"), spares=spares, urls=urls, socket_prefix=prefix)
                 self.slots.append(ProcessSlot(number, self._command, assignment))
-            resources.enter_context(ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots)))
+            if folder is not None:
+                resources.enter_context(
+                    ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots))
+                )
             if settings["control"] is not None:
                 resources.enter_context(ControlSocket(settings["control"], partial(forward_to_children, self.slots)))
             self._resources = resources.pop_all()

@@ -90,7 +90,8 @@ class ProcessSlot:
 
     def _start(self, now: float) -> None:
         try:
-            self._liveness = LivenessMonitor(self.assignment.liveness_file)
+            file = self.assignment.liveness_file
+            self._liveness = None if file is None else LivenessMonitor(file)
             with self._lock:
                 self.child = child = ChildProcess(self._command, self.assignment.as_variables())
         except OSError as error:

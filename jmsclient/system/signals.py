@@ -5,23 +5,48 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 from collections.abc import Iterable
+from types import FrameType
 
 if sys.platform == "win32":
     STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK)
+    HANGUP_SIGNALS: tuple[signal.Signals, ...] = ()
     ALARM_SIGNALS: tuple[signal.Signals, ...] = ()
     KILL_SIGNAL = signal.SIGTERM
     STOPPED_EXIT_CODES = (0xC000013A,)  # STATUS_CONTROL_C_EXIT
 else:
     STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+    HANGUP_SIGNALS = (signal.SIGHUP,)
     ALARM_SIGNALS = (signal.SIGALRM,)
     KILL_SIGNAL = signal.SIGKILL
-    STOPPED_EXIT_CODES = (-signal.SIGINT, -signal.SIGTERM)
+    STOPPED_EXIT_CODES = (-signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP)
 
 
 def kill_self(number: int) -> None:
     """Send a signal to this process. On Windows, exit at once with code 130."""
     os.kill(os.getpid(), 130 if sys.platform == "win32" else number)
+
+
+def is_unhandled(number: int) -> bool:
+    """Return whether the program neither ignores nor handles a signal."""
+    return signal.getsignal(number) in (signal.SIG_DFL, _exit_as_if_killed)
+
+
+def restore_default(number: int) -> None:
+    """Let a signal end this process. The kernel never does that to PID 1 of a container, which therefore needs a handler."""
+    signal.signal(number, _exit_as_if_killed if os.getpid() == 1 else signal.SIG_DFL)
+
+
+def obey_signals_as_pid_1() -> None:
+    """Let the stop signals end PID 1 as they end any other process."""
+    if os.getpid() == 1 and threading.current_thread() is threading.main_thread():
+        for number in filter(is_unhandled, (*STOP_SIGNALS, *HANGUP_SIGNALS)):
+            restore_default(number)
+
+
+def _exit_as_if_killed(number: int, frame: FrameType | None) -> None:
+    os._exit(128 + number)
 
 
 def set_alarm(interval: float) -> None:

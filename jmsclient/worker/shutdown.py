@@ -1,6 +1,6 @@
 """Handles stop signals for a worker that runs as a program. Importing the library installs no signal handlers.
 
-The first SIGTERM or Ctrl-C stops the worker gracefully. The worker logs how many read ahead messages it must still handle, and
+The first SIGTERM, SIGHUP or Ctrl-C stops the worker gracefully. It logs how many read ahead messages it must still handle, and
 finally reports the outcome of the buffered messages. The second signal stops it at once with exit code 130: running messages stay
 unacknowledged, and read ahead messages are discarded and logged. The third signal kills the process. A forked child exits at its
 first signal.
@@ -11,6 +11,7 @@ The parent of `--workers` or `--reload` forwards its signals through a pipe. Clo
 from __future__ import annotations
 
 import logging
+import math
 import os
 import signal
 import sys
@@ -19,11 +20,13 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Self
 
+from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import describe_error, printable
 from jmsclient.system.fork import around_fork
 from jmsclient.system.lifeline import VARIABLE, read_byte
-from jmsclient.system.signals import STOP_SIGNALS, block, kill_self, unblock
+from jmsclient.system.signals import HANGUP_SIGNALS, STOP_SIGNALS, block, is_unhandled, kill_self, restore_default, unblock
+from jmsclient.system.stream_guard import StreamGuard
 from jmsclient.worker.stop_report import summary
 from jmsclient.worker.worker import Worker, run_until_stopped
 
@@ -31,6 +34,8 @@ INTERRUPTED = 130
 
 GRACEFUL_STOP, KILL = 1, 3
 """The numbers of stop requests that cause a graceful stop and a kill."""
+HANGUP_ECHO = 1.0
+"""Seconds after a signal in which SIGHUP is the same request. A closing terminal sends two, and systemd may add one to SIGTERM."""
 LIFELINE = VARIABLE
 """The environment variable that identifies the pipe from the parent process.
 
@@ -49,10 +54,12 @@ class Signals:
         self._stop = stop
         self._fork_state = threading.local()
         self._received = 0
+        self._received_at = -math.inf
         self._forwarded = 0
 
     def __enter__(self) -> Self:
-        self._previous_handlers = {number: signal.signal(number, self._handle) for number in STOP_SIGNALS}
+        numbers = (*STOP_SIGNALS, *filter(is_unhandled, HANGUP_SIGNALS))
+        self._previous_handlers = {number: signal.signal(number, self._handle) for number in numbers}
         around_fork(
             before=self._block_signals, after_in_parent=self._unblock_signals, after_in_child=self._restore_default_handlers
         )
@@ -72,6 +79,7 @@ class Signals:
     def dispatch_requests(self) -> None:
         """Call `stop` if a stop was requested. Use this to repeat a request that arrived before it could take effect."""
         if self.requests:
+            StreamGuard.stopping = True
             self._stop(self.requests)
 
     def exit_code(self, *, clean: bool) -> int:
@@ -79,10 +87,13 @@ class Signals:
         return INTERRUPTED if self.requests > GRACEFUL_STOP else int(not clean)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
+        previous, self._received_at = self._received_at, SYSTEM_CLOCK.monotonic()
+        if number in HANGUP_SIGNALS and self._received_at - previous < HANGUP_ECHO:
+            return
         self._received += 1
         self.dispatch_requests()
         if self._received >= KILL:
-            signal.signal(number, signal.SIG_DFL)
+            restore_default(number)
             kill_self(number)
 
     def _handled_signals(self) -> set[signal.Signals]:
