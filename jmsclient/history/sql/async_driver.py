@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import time
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent import futures
@@ -24,6 +23,7 @@ from sqlalchemy.exc import ResourceClosedError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 from sqlalchemy.util import await_only, greenlet_spawn
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import IllegalStateError
 from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT, Driver
 from jmsclient.history.sql.watchdog import TICK
@@ -191,7 +191,7 @@ class AsyncDriver(Driver):
         finally:
             self._running_calls -= 1
             if self._running_calls:
-                self.waiting_since = time.monotonic()
+                self.waiting_since = monotonic()
 
 
 class _Guarded:

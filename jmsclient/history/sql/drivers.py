@@ -5,13 +5,13 @@ from __future__ import annotations
 import selectors
 import socket
 import sys
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import lru_cache, partial
 from typing import Any
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS, EXPECTED_SOURCE, load
@@ -230,7 +230,7 @@ class Driver(ABC):
     def _call(self, name: str, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Make and record a call of the handler that waits for the server."""
         self.record_call(name)
-        self.waiting_since = time.monotonic()
+        self.waiting_since = monotonic()
         try:
             return method(*arguments, **options)
         except Exception as error:

@@ -9,13 +9,12 @@ from __future__ import annotations
 import logging
 import math
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
-from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
+from jmsclient.clock import SYSTEM_CLOCK, Duration, monotonic, to_seconds
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
@@ -180,7 +179,7 @@ class SqlHistory(DocumentHistory):
         if trigger is not None:  # Check for a failover here, because a trigger calls this method regularly even while it is idle.
             self.prepare()
             self._failover.watch()
-            if (now := time.monotonic()) >= self._dead_transaction_check_at:
+            if (now := monotonic()) >= self._dead_transaction_check_at:
                 self._dead_transaction_check_at = now + DEAD_TRANSACTION_CHECK_INTERVAL
                 self._runs.end_dead_blockers()
         return self._read_parked(statements.DECIDED, trigger, limit)
@@ -258,7 +257,7 @@ class SqlHistory(DocumentHistory):
                 yield SqlTransaction(driver)
         except BaseException as error:
             if is_lost := isinstance(error, DatabaseDisconnectedError):
-                self._disconnected_at = time.monotonic()
+                self._disconnected_at = monotonic()
             self._runs.record_failure(driver, completions, is_lost=is_lost)
             is_denied = isinstance(error, HistorySetupError) and self._has_server and "jmsclient_entries" in str(error)
             if is_denied and self._source.call_blocking(self._may_update_entries):
@@ -300,7 +299,7 @@ class SqlHistory(DocumentHistory):
         Returns:
             The context manager that ends the transaction, its connection, and the context manager to run the handler in.
         """
-        deadline = time.monotonic() + self._runs.lease_of(completions)
+        deadline = monotonic() + self._runs.lease_of(completions)
         while True:
             self._check_open()
             try:
@@ -312,7 +311,7 @@ class SqlHistory(DocumentHistory):
             except ConnectionsExhaustedError as error:
                 self._report_shortage(error)
             except DatabaseDisconnectedError:
-                if time.monotonic() >= deadline:
+                if monotonic() >= deadline:
                     raise
             if (bridge := current_bridge()) is not None:
                 bridge.raise_if_cancelled()
@@ -384,7 +383,7 @@ class SqlHistory(DocumentHistory):
 
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
-        now = time.monotonic()
+        now = monotonic()
         is_new_shortage, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
         if is_new_shortage:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
@@ -477,12 +476,12 @@ class SqlHistory(DocumentHistory):
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
                 if writes and self._has_server and (disconnected_at := self._disconnected_at) is not None:
-                    dialect_of(connection).check_commits(connection, time.monotonic() - disconnected_at, self._timeout)
+                    dialect_of(connection).check_commits(connection, monotonic() - disconnected_at, self._timeout)
                     if self._disconnected_at == disconnected_at:
                         self._disconnected_at = None
                 yield connection
         except DatabaseDisconnectedError:
-            self._disconnected_at = time.monotonic()
+            self._disconnected_at = monotonic()
             raise
 
     @contextmanager
