@@ -53,6 +53,8 @@ demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departure
 # or other processes, so two test processes run per core.
 test: export PYTHONDONTWRITEBYTECODE :=
 test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
+# The quick tests keep their many small databases in memory, if /dev/shm has 2 GB free and allows programs.
+test: export TMPDIR ?= $(if $(QUICK),$(shell findmnt -bno AVAIL,TARGET,OPTIONS /dev/shm 2>/dev/null | awk '$$1 > 2e9 && !/noexec/ {print $$2; exit}'))
 test: $(if $(QUICK),$(QUICK_STAMP),$(STAMP))  ## run the quick tests (no servers); JMSCLIENT_REQUIRE_REAL=1 runs all tests
 	$(BIN)/pytest --numprocesses=auto $(if $(QUICK),-m 'not real and not slow') $(ARGS)
 

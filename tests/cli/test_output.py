@@ -48,6 +48,7 @@ def test_json_output_encodes_bytes_nan_and_infinity() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "ascii:strict"])
+@pytest.mark.slow
 def test_table_escapes_characters_that_the_output_encoding_lacks(tmp_path, encoding):
     command = [sys.executable, "-m", "jmsclient", "config", "--control", "Łukasz"]
     result = subprocess.run(

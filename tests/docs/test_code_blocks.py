@@ -40,6 +40,7 @@ def run(block: Block, folder: Path) -> str:
 
 
 @pytest.mark.parametrize("document", [pytest.param(path, id=str(path.relative_to(ROOT))) for path in WITH_PYTHON])
+@pytest.mark.slow
 def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
     page_blocks = blocks(document)
     for index, block in enumerate(page_blocks):

@@ -75,6 +75,7 @@ def fits(intake: Intake) -> bool:
 @pytest.mark.parametrize("where", ["body", "properties"])
 @pytest.mark.parametrize("takes", [True, False], ids=["taken", "kept"])
 @pytest.mark.parametrize("sizes", [SMALL_THEN_LARGE, MIXED], ids=["small, then large", "mixed"])
+@pytest.mark.slow
 def test_buffered_bytes_never_exceed_window(
     session: TransportSession, consume: Callable[..., Intake], sizes: list[int], takes: bool, where: str
 ) -> None:

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 from tests.support.embedded.model.steps import Steps, StoredSteps
 from tests.support.random_cases import tries
 
-pytestmark = pytest.mark.timeout(600)  # each state machine is one test, and takes minutes on a busy machine
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # each state machine is one test, and takes minutes on a busy machine
 
 _REQUESTED_EXAMPLES = os.environ.get("JMSCLIENT_MODEL_EXAMPLES")
 

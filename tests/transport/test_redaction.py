@@ -58,6 +58,7 @@ def describe_history(url):
 
 
 @pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.slow
 def test_no_secret_is_shown(form, monkeypatch):
     def refuse(text, **_):
         settings = psycopg.conninfo.conninfo_to_dict(text)

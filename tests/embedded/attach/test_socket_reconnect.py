@@ -15,6 +15,8 @@ from jmsclient.errors import TransactionRolledBackError
 from tests.support.embedded.attach import fresh_name
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HOLDER = """
 import sys
 from jmsclient import connect

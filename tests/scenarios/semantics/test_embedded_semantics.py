@@ -14,6 +14,7 @@ from tests.scenarios.semantics.scenario import run_scenario
 
 
 @pytest.mark.parametrize("case", TRIPLES, ids=str)
+@pytest.mark.slow
 def test_in_memory_broker_matches_model(case: Case) -> None:
     with embedded() as provider:
         run_scenario(case, provider)

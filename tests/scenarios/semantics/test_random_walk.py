@@ -115,6 +115,7 @@ def walk(provider: Provider, *, examples: int, cases: list[Case] = CASES) -> Non
     run_state_machine_as_test(machine, settings=settings(max_examples=examples, stateful_step_count=20))
 
 
+@pytest.mark.slow
 def test_random_walk_matches_model_on_embedded_broker() -> None:
     with embedded() as provider:
         walk(provider, examples=40)
