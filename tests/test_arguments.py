@@ -209,3 +209,13 @@ def test_send_of_a_delivery_may_be_awaited_or_returned(jms):
     jms.send("orders", "tea")
     jms.settled()
     assert jms.receive("letters").body == "tea"
+
+
+def test_reply_of_a_delivery_may_be_awaited():
+    delivery = Delivery.of("tea?", reply_to="answers")
+
+    async def answer():
+        await delivery.reply("yes")
+
+    asyncio.run(answer())
+    assert [pending.message.body for pending in delivery.sent] == ["yes"]

@@ -320,7 +320,7 @@ class Delivery:
             JmsClientError: As for `send`.
         """
         self._reply_to, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
-        self.send(self._reply_to, body, **arguments)
+        return self.send(self._reply_to, body, **arguments)
 
     def _late_sender(self) -> Callable[[PendingMessage], None]:
         """Return the function that accepts a commit callback's sends. Raises IllegalStateError outside a commit callback."""
