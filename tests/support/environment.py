@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-import socket
 
 import pytest
+
+from tests.support.brokers.launching import free_port as free_port
 
 REQUIRE_REAL = "JMSCLIENT_REQUIRE_REAL"
 
@@ -15,9 +16,3 @@ def unavailable(reason: str) -> None:
     if os.environ.get(REQUIRE_REAL) == "1":
         pytest.fail(f"{reason}, and {REQUIRE_REAL}=1 says that it must be there", pytrace=False)
     pytest.skip(reason)
-
-
-def free_port() -> int:
-    """Return a port that was free a moment ago."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])

@@ -7,6 +7,7 @@ broker writes to a folder of the test run and listens only on the loopback inter
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -17,12 +18,14 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
 USER = "tester"
 PASSWORD = "s3cret/@:%41+"  # contains characters that need escaping in a URL
+_PORTS = range(10_000, 32_768)  # below the ephemeral ports of Linux, macOS and Windows
+_chosen_ports: set[int] = set()
 _CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
 _GET = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:get"
 
@@ -221,9 +224,13 @@ def die_with_parent() -> list[str]:
 
 
 def free_port() -> int:
-    """Return a port that is currently free."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+    """Return a free port that the system does not hand out itself, because it may take seconds until a server listens on it."""
+    while True:
+        port = secrets.choice(_PORTS)
+        if port not in _chosen_ports:
+            _chosen_ports.add(port)
+            with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+                return port
 
 
 def listening(port: int) -> bool:
