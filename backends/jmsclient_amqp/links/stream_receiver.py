@@ -75,7 +75,8 @@ class StreamReceiver(RedeliveringReceiver):
         if self.link.phase is Phase.RECYCLING:  # these were in transit when `_restart` closed the link
             self._held.clear()
             return
-        position, deliverable = self._position, []
+        position = self._position
+        deliverable: list[Arrival] = []
         self._awaits_known_message = False
         for index, arrival in enumerate(batch):
             arrival.delivery_count, arrival.count_derived = 1, False
