@@ -31,7 +31,7 @@ SIGNAL_INTERVAL = 1.0
 
 # freezegun replaces the functions of `time` in every module, and returns frozen or real time depending on the caller's stack.
 # Deadlines pass between threads, so they use a second instance of the module, which it does not know.
-_time = module_from_spec(ModuleSpec("time", BuiltinImporter))
+_time = module_from_spec(ModuleSpec("time", BuiltinImporter()))
 BuiltinImporter.exec_module(_time)
 monotonic: Callable[[], float] = _time.monotonic
 """`time.monotonic`, even while a test freezes the time."""
