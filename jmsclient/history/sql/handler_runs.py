@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
@@ -108,7 +109,7 @@ class HandlerRuns:
         for command, reply in zip(commands, replies, strict=True):
             if isinstance(command, Claim):
                 self._leases[command.trigger] = command.lease
-                if command.take_over and reply.done and reply.attempt > 1:
+                if reply.done and reply.attempt > 1 and (command.take_over or self._key(command) in self._disconnected):
                     labels.append(label_of(self._key(command)))
         if labels:
             # An outage leaves the claims unconfirmed, so that this is repeated. The next run could otherwise wait forever.
@@ -161,8 +162,9 @@ class HandlerRuns:
             try:
                 with monitor or nullcontext(), driver.tracking():
                     yield
-            except Exception as error:
-                if (failure := self._explain(driver, error, may_roll_back=not caller_commits)) is None:
+            except (Exception, CancelledError) as error:
+                failure = self._explain(driver, error, may_roll_back=not caller_commits)
+                if failure is None or (isinstance(error, CancelledError) and not is_ended_transaction(failure)):
                     raise
                 raise failure from error
             _check_usable(driver)
@@ -175,7 +177,7 @@ class HandlerRuns:
         finally:
             self.in_snapshot.difference_update(claims)
 
-    def _explain(self, driver: Driver, error: Exception, *, may_roll_back: bool) -> Exception | None:
+    def _explain(self, driver: Driver, error: BaseException, *, may_roll_back: bool) -> Exception | None:
         """Return the error to raise in place of the handler's, or None if the handler has simply failed.
 
         An outage is detected even if the handler or its ORM has wrapped the error, but only on the handler's own connection.

@@ -195,6 +195,29 @@ def test_failed_handler_is_retried_after_its_own_rollback_but_not_after_its_own_
     assert (sorted(shop.calls), shop.booked) == (["COMMIT", "commit", "rollback", "rollback"], ["COMMIT", "commit"])
 
 
+@pytest.mark.parametrize("stops", [False, True])
+@on(DRIVERS)
+def test_handler_that_is_cancelled_after_its_own_commit_does_not_run_again(shop, stops):
+    @shop.trigger()
+    async def book(order: str, transaction: HistoryTransaction):
+        await shop.book(transaction.connection, order)
+        await transaction.connection.commit()
+        tasks.append(asyncio.current_task())
+        await asyncio.sleep(TIMEOUT)
+
+    tasks = []
+    shop.deliver("a")
+    with shop.worker:
+        wait_until(lambda: tasks)
+        if stops:
+            shop.worker.stop(0.0)
+        else:
+            tasks[0].get_loop().call_soon_threadsafe(tasks[0].cancel)
+            wait_until(lambda: shop.backend.settlements)
+    assert "committed or rolled back" in shop.dead_letter_properties()
+    assert shop.booked == ["a"]
+
+
 @on(DRIVERS)
 def test_handler_that_catches_its_own_statement_timeout_is_told_so(shop):
     @shop.trigger()
@@ -622,6 +645,22 @@ def test_silent_connection_is_given_up(shop, moment):
         shop.deliver("b")
         wait_until(lambda: verbs(shop.backend).count(Verb.ACCEPT) == 2)
     assert (shop.booked, shop.sent(ERRORS)) == (["a", "b"], [])
+
+
+@pytest.mark.rule("TR-49")
+@on(DRIVERS, operation_timeout=SHORT)
+def test_retry_does_not_wait_for_the_locks_of_its_cancelled_statement(shop):
+    @shop.trigger(retry=Retry(1, first=0))
+    async def book(order: str, transaction: HistoryTransaction):
+        shop.calls.append(order)
+        await shop.query(transaction.connection, f"UPDATE {shop.table} SET name = concat(name, '{order}')")
+        if len(shop.calls) == 1:
+            shop.firewall.drop_at = b"sleep("
+            await asyncio.wait_for(shop.sleep(transaction.connection, TIMEOUT), 0.2)
+
+    shop.execute(f"INSERT INTO {shop.table} VALUES ('')")
+    shop.process("a")
+    assert (shop.booked, shop.sent(ERRORS)) == (["a"], [])
 
 
 @pytest.mark.rule("TR-49")
