@@ -83,7 +83,7 @@ def test_delayed_message_is_in_doubt_after_reconnect_during_handler(url, channel
     @worker.trigger(name, error_destination=f"{name}.failed", concurrency=concurrency)
     def remind(delivery: Delivery) -> None:
         runs.append(delivery.message.body)
-        reconnect(current_run(worker).transport)
+        reconnect(current_run(worker).transport._first)
 
     publish(channel, "", f"{name}.wait", "first")
     with worker:

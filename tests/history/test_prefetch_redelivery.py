@@ -53,7 +53,7 @@ def test_connection_loss_does_not_park_prefetched_messages(
         assert running.wait(60)
         (trigger,) = worker.triggers.values()
         wait_until(lambda: trigger.buffer["buffered"] == COUNT - 1)
-        link: Any = current_run(worker).transport
+        link: Any = current_run(worker).transport._first
         link.present.context.loop._connection.shutdown(socket.SHUT_RDWR)
         wait_until(lambda: trigger.buffer["released"] == COUNT - 1)
         if lost_again:

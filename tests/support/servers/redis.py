@@ -14,6 +14,7 @@ from typing import Any
 
 import redis
 
+from tests.support.environment import free_port
 from tests.support.waiting import wait_until
 
 START_TIMEOUT = 20.0
@@ -90,11 +91,6 @@ class RedisServer:
 def _is_loading(connection: socket.socket) -> bool:
     connection.sendall(b"PING\r\n")
     return connection.recv(64).startswith(b"-LOADING")
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        return int(sock.getsockname()[1])
 
 
 def retry_until(condition: Any, timeout: float = 30.0) -> None:
