@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import copy
 import logging
-import logging.config
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
-from functools import wraps
+from logging.handlers import QueueHandler
 from typing import Any
 
 from jmsclient.destination import display_name
@@ -21,6 +21,7 @@ from jmsclient.events import as_json, omits_traceback
 from jmsclient.settings import SETTINGS
 from jmsclient.trigger.execution.call_context import FIELDS, HandlerLogFilter
 
+_LINE_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 _PREFIX = "jms_"  # `events.emit` prefixes each field, so that it cannot overwrite an attribute of LogRecord
 
 
@@ -66,63 +67,50 @@ class LineFormatter(logging.Formatter):
         return super().formatMessage(record)
 
 
-def set_up_logging(level: str, form: str) -> None:
-    """Send log records of at least `level` to stderr, unless the application configures logging. Call this once per command."""
-    _enable(_library_loggers())  # Django applies its LOGGING setting before a command starts
-    if logging.root.handlers:
-        return
-    handler = logging.StreamHandler(sys.stderr)
-    handler.addFilter(lambda record: not _is_printed_by_another(handler, record))
-    handler.addFilter(HandlerLogFilter(default=None))
-    if form == "json":
-        handler.setFormatter(JsonFormatter())
-    else:
-        handler.setFormatter(LineFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
-    logging.basicConfig(level=level.upper(), handlers=[handler])
-    logging.lastResort = handler  # for a configuration that leaves the root logger without a handler
-    # `logging` has no hook for a later configuration. Leaving the root logger without a handler is no alternative: the first
-    # `logging.info()` would install one in another format, and the records of loggers with a NullHandler would be lost.
-    logging.basicConfig = _replacing(handler, level, logging.basicConfig)
-    logging.config.dictConfig = _keeping_library_loggers(logging.config.dictConfig)
-    logging.config.fileConfig = _keeping_library_loggers(logging.config.fileConfig)
+class CommandLogging:
+    """Sends log records of at least `level` to stderr, unless the application configures logging. Create one per command.
 
+    `basicConfig` does nothing if the root logger has a handler. Until `finish`, the command's handler is therefore only the last
+    resort of `logging`.
+    """
 
-def _replacing(default: logging.Handler, level: str, basic_config: Callable[..., None]) -> Callable[..., None]:
-    """Wrap `basicConfig`, which would do nothing because the root logger has the `default` handler."""
-
-    @wraps(basic_config)
-    def configure(**options: Any) -> None:
+    def __init__(self, level: str, form: str) -> None:
+        self._handler = logging.StreamHandler(sys.stderr)
+        self._handler.addFilter(lambda record: not _is_printed_by_another(self._handler, record))
+        self._handler.addFilter(HandlerLogFilter(default=None))
+        self._handler.setFormatter(JsonFormatter() if form == "json" else LineFormatter(_LINE_FORMAT))
+        logging.lastResort = self._handler
+        if not logging.root.handlers:  # Django applies its LOGGING setting before a command starts
+            logging.root.setLevel(level.upper())
         if level != SETTINGS["log_level"].default:
             logging.getLogger("jmsclient").setLevel(level.upper())
-        if options.keys() - {"level"} or logging.root.handlers != [default]:
-            logging.root.removeHandler(default)
-            basic_config(**options)
-        elif options.get("level") is not None:  # a level alone keeps the command's format
-            logging.root.setLevel(options["level"])
+        self.repair()
 
-    return configure
+    def repair(self) -> None:
+        """Undo two side effects of the application's configuration. Call this after running its code."""
+        # `disable_existing_loggers` silences the library, only because it was imported first.
+        for name, logger in list(logging.root.manager.loggerDict.items()):
+            if isinstance(logger, logging.Logger) and name.partition(".")[0] == "jmsclient":
+                logger.disabled = False
+        if len(handlers := logging.root.handlers) == 1 and _is_unconfigured(handlers[0]):
+            logging.root.removeHandler(handlers[0])
 
-
-def _keeping_library_loggers(configure: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a function whose `disable_existing_loggers` would silence the library, only because it was imported first."""
-
-    @wraps(configure)
-    def configure_and_enable(*arguments: Any, **options: Any) -> None:
-        enabled = [logger for logger in _library_loggers() if not logger.disabled]
-        configure(*arguments, **options)
-        _enable(enabled)
-
-    return configure_and_enable
+    def finish(self) -> None:
+        """Give the root logger the command's handler, unless the application has chosen where its lines go."""
+        self.repair()
+        outputs = (logging.StreamHandler, QueueHandler)  # not the handlers that only export records, such as OpenTelemetry's
+        if not any(isinstance(handler, outputs) or _prints(handler) for handler in logging.root.handlers):
+            logging.root.addHandler(self._handler)
 
 
-def _library_loggers() -> list[logging.Logger]:
-    loggers = list(logging.root.manager.loggerDict.values())
-    return [logger for logger in loggers if isinstance(logger, logging.Logger) and logger.name.partition(".")[0] == "jmsclient"]
-
-
-def _enable(loggers: list[logging.Logger]) -> None:
-    for logger in loggers:
-        logger.disabled = False
+def _is_unconfigured(handler: logging.Handler) -> bool:
+    """Return whether this is the handler that `logging.info()` or `basicConfig(level=…)` adds, with no output or format chosen."""
+    if type(handler) is not logging.StreamHandler or handler.stream is not sys.stderr or handler.filters or handler.level:
+        return False
+    with suppress(ValueError):  # the format has a field that the application adds to its records
+        record = logging.makeLogRecord({"name": "name", "levelname": "level", "msg": "text"})
+        return type(handler.formatter) is logging.Formatter and handler.format(record) == "level:name:text"
+    return False
 
 
 def _is_printed_by_another(default: logging.Handler, record: logging.LogRecord) -> bool:

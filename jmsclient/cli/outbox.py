@@ -14,7 +14,7 @@ import click
 
 from jmsclient.cli.connection import checked_url, url_option
 from jmsclient.cli.error_queues import physical_destination
-from jmsclient.cli.logs import set_up_logging
+from jmsclient.cli.logs import CommandLogging
 from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.progress import Progress
@@ -79,7 +79,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         _ConnectionWatcher(),
         read_settings(),
     )
-    set_up_logging(settings["log_level"], settings["log_format"])
+    CommandLogging(settings["log_level"], settings["log_format"]).finish()
     connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=30.0, name=namespace)
 
     def stop(_: int) -> None:

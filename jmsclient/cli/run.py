@@ -15,7 +15,7 @@ import click
 
 from jmsclient.cli.config import overridden_by_code
 from jmsclient.cli.loader import load_worker
-from jmsclient.cli.logs import json_line, set_up_logging
+from jmsclient.cli.logs import CommandLogging, json_line
 from jmsclient.cli.run_http import TERMINAL_TOKEN_VARIABLE, serve_http
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.errors import importing_extra
@@ -44,26 +44,30 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     running messages unacknowledged. The third kills the process.
     """
     settings = read_settings().overridden_by(flags_source(flags))
-    set_up_logging(settings["log_level"], settings["log_format"])
+    logs = CommandLogging(settings["log_level"], settings["log_format"])
     if assignment := take_assignment():
-        return _run_as_child(address, settings["app_dir"], flags, assignment)
+        return _run_as_child(address, settings["app_dir"], flags, assignment, logs)
     # Build the command before importing the application, which may change the working directory and `sys.path`.
     command = _child_command(address, flags)
     if reload:
+        logs.finish()
         return _run_reloading(command, settings["app_dir"])
-    worker = _load(address, settings["app_dir"], flags)
+    worker = _load(address, settings["app_dir"], flags, logs)
     for warning in (*unknown_variables(), *overridden_by_code(worker)):
         logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
+        logs.finish()
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()
     with serve_http(worker):
         return _run_in_process(worker)
 
 
-def _load(address: str, app_dir: str, flags: dict[str, object]) -> Worker:
+def _load(address: str, app_dir: str, flags: dict[str, object], logs: CommandLogging) -> Worker:
     with terminate_on_stop_request():
         worker = load_worker(address, app_dir)
+    logs.repair()
+    config_of(worker).after_lifespan_start = logs.finish  # a lifespan may configure logging too
     config_of(worker).flags = flags_source(flags)
     return worker
 
@@ -91,10 +95,10 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
     return Reloader(command, {TERMINAL_TOKEN_VARIABLE: new_token()}).run(Path(app_dir))
 
 
-def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
+def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment, logs: CommandLogging) -> int:
     for url, attach_url in assignment.urls.items():
         redirect(url, attach_url)
-    worker = _load(address, app_dir, {**flags, "control": assignment.control_socket})
+    worker = _load(address, app_dir, {**flags, "control": assignment.control_socket}, logs)
     config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
     config_of(worker).spare_triggers = assignment.spares
     with reporting_liveness(worker, assignment.liveness_file):

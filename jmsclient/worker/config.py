@@ -81,6 +81,8 @@ class WorkerConfig:
         self.spare_triggers: Collection[str] = ()
         """The triggers that an earlier process of `--workers` runs too."""
         self.on_request: Callable[[OperatorRequest], None] = lambda _: None
+        self.after_lifespan_start: Callable[[], None] = lambda: None
+        """Called before the triggers start, also without a lifespan."""
         self._history = history
 
     @property

@@ -199,6 +199,7 @@ class WorkerRun:
         self.transport = self._connect()
         self._resources = SendResources(self.transport, self._clock)
         loop, context = self._enter_lifespan()
+        config.after_lifespan_start()
         declarations = self._loops.assign(declarations, loop, context)
         for history in {
             id(declared.history): declared.history for declared in declarations if declared.history is not None

@@ -8,10 +8,11 @@ import signal
 import pytest
 
 APP = """
-import contextlib, logging, logging.config, sys
+import contextlib, logging, logging.config, logging.handlers, sys
 from jmsclient import Worker, connect
 
 CONSOLE = {{"version": 1, "handlers": {{"console": {{"class": "logging.StreamHandler"}}}}}}
+add_request = lambda record: vars(record).setdefault("request", "-")
 {at_import}
 
 @contextlib.contextmanager
@@ -42,7 +43,7 @@ def run(jmsclient, *options, at_import="", at_start="pass"):
 
 @pytest.mark.parametrize("moment", ["at_import", "at_start"])
 def test_basic_config_takes_effect(jmsclient, moment):
-    code = "logging.info('early'); logging.basicConfig(filename='app.log', level='DEBUG', format='> %(message)s')"
+    code = "logging.getLogger('shop').info('early'); logging.basicConfig(filename='app.log', level='DEBUG', format='> %(message)s')"
     output = run(jmsclient, **{moment: code})
     log = (jmsclient.folder / "app.log").read_text()
     assert (log.count("> details"), log.count("runs orders")) == (1, 1)
@@ -57,11 +58,14 @@ def test_basic_config_takes_effect(jmsclient, moment):
         "logging.config.dictConfig({**CONSOLE, 'loggers': {'shop': {'handlers': ['console']}}})",
         "logging.root.addHandler(logging.StreamHandler(sys.stdout))",
         "logging.getLogger('shop').addHandler(logging.NullHandler())",
-        "quiet = logging.StreamHandler(); quiet.setLevel('ERROR'); logging.root.addHandler(quiet)",
+        "logging.root.addHandler(logging.handlers.BufferingHandler(10))",
+        "logging.basicConfig(format='%(request)s %(message)s'); logging.root.handlers[0].addFilter(add_request)",
+        "logging.info('adds a handler to the root logger')",
     ],
 )
-def test_no_line_is_lost_or_doubled(jmsclient, code):
-    output = run(jmsclient, at_start=code)
+@pytest.mark.parametrize("moment", ["at_import", "at_start"])
+def test_no_line_is_lost_or_doubled(jmsclient, code, moment):
+    output = run(jmsclient, **{moment: code})
     assert (output.count("booking"), output.count("runs orders")) == (1, 1), output
 
 
