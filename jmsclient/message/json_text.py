@@ -144,8 +144,12 @@ def _dump_model(model: Any) -> Any:
     pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields. The encoder then
     fails, and the error names such a field.
     """
-    fields_with_bytes = {name: value for name, value in model.model_dump(by_alias=True).items() if _has_bytes(value)}
-    return fields_with_bytes or model.model_dump(mode="json", by_alias=True)
+    values = model.model_dump(by_alias=True)
+    if not _has_bytes(values):
+        return model.model_dump(mode="json", by_alias=True)
+    if isinstance(values, dict):  # a RootModel or a model with its own serializer may give any value
+        return {name: value for name, value in values.items() if _has_bytes(value)}
+    return values
 
 
 def _has_bytes(value: object) -> bool:
