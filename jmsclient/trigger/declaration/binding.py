@@ -21,6 +21,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import HistoryTransaction, TransactionStyle
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
+from jmsclient.message.lossy_fields import lossy_fields
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.typed_fields import Convert
 from jmsclient.trigger.declaration.joins import JoinSpec, set_in_order
@@ -266,9 +267,10 @@ def _plan_arguments(
     `element_type` maps a parameter's annotation to the type that each message is converted to.
     """
     if not callable(function) or inspect.isclass(function):
+        kind = "class, which would only be instantiated; pass a callable instance or a bound method"
         raise ConfigurationError(
             f"handler {_name(function)}: expected a function or a callable object, not a "
-            f"{'class' if inspect.isclass(function) else type(function).__name__}"
+            f"{kind if inspect.isclass(function) else type(function).__name__}"
         )
     if inspect.isgeneratorfunction(called_function(function)) or inspect.isasyncgenfunction(called_function(function)):
         raise ConfigurationError(
@@ -360,7 +362,9 @@ def conversion_problems(function: Callable[..., Any]) -> list[str]:
     """Describe the field types of a valid handler's body that cannot arrive as they were sent."""
     problems: list[str] = []
     for hint in _filled_types(function):
-        converter(_list_element_type(hint) or hint, problems)
+        if not _is_context(body := _list_element_type(hint) or hint):
+            converter(body, problems)
+            problems += lossy_fields(body, [])
     return [f"handler {_name(function)}: {problem}" for problem in dict.fromkeys(problems)]
 
 
