@@ -219,3 +219,34 @@ def test_reply_of_a_delivery_may_be_awaited():
 
     asyncio.run(answer())
     assert [pending.message.body for pending in delivery.sent] == ["yes"]
+
+
+@pytest.mark.parametrize(("name", "value"), [("url", 5), ("url", pydantic.AnyUrl("amqp://me:secret@host")), ("lifespan", 5)])
+def test_worker_refuses_an_argument_of_the_wrong_type(name, value):
+    with pytest.raises(ConfigurationError, match=f"{name}=<") as refusal:
+        Worker(**{name: value})
+    assert "secret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("method", ["stop", "wait", "request_stop"])
+def test_text_as_a_time_limit_is_refused_and_the_worker_runs_on(jms, method):
+    worker = Worker(history="memory:")
+
+    @worker.trigger("orders")
+    def book(order: str, delivery: Delivery):
+        delivery.send("invoices", order)
+
+    jms.run(worker)
+    with pytest.raises(ValueError, match="='5': expected seconds"):
+        getattr(worker, method)("5")
+    assert not worker.wait(-1)
+    jms.send("orders", "tea")
+    assert jms.receive("invoices").body == "tea"
+
+
+def test_class_as_a_handler_is_refused_with_a_remedy():
+    class Booking:
+        def __call__(self, order: str): ...
+
+    with pytest.raises(ConfigurationError, match="pass a callable instance"):
+        Worker().trigger("orders")(Booking)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import cached_property
 from types import EllipsisType, TracebackType
-from typing import Any, Self, Unpack
+from typing import Any, Self, SupportsFloat, Unpack
 
 from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members
@@ -84,6 +84,10 @@ class Worker:
         outbox: Outbox | None = None,
         options: WorkerOptions | None = None,
     ) -> None:
+        if url and not isinstance(url, str):
+            raise ConfigurationError(f"url=<{type(url).__name__}>: expected a str such as 'amqp://host', or None")
+        if lifespan is not None and not callable(lifespan):
+            raise ConfigurationError(f"lifespan=<{type(lifespan).__name__}>: expected a function that returns a context manager")
         self._config = WorkerConfig(
             url,
             name=name,
@@ -240,6 +244,7 @@ class Worker:
         Raises:
             IllegalStateError: The call came from one of the worker's handlers or their event loop. Use `request_stop` there.
         """
+        timeout = _seconds("timeout", timeout)
         self._discard_inherited_run()
         run, hosted = self._run, self._hosted
         if hosted is not None and hosted.loop.thread is threading.current_thread():
@@ -247,7 +252,7 @@ class Worker:
         if any(trigger.in_handler for trigger in list(run.triggers.values())):
             raise IllegalStateError("stop() waits for running handlers, so a handler cannot call it: call request_stop()")
         if run.thread in (None, get_ident()):
-            return run.stop(to_seconds(timeout))
+            return run.stop(timeout)
         self.request_stop(timeout)
         return run.join()
 
@@ -275,7 +280,7 @@ class Worker:
         Returns:
             False if the timeout expired.
         """
-        return self._run.wait(to_seconds(timeout))
+        return self._run.wait(_seconds("timeout", timeout))
 
     def request_stop(self, grace: Duration | None = None) -> None:
         """Ask the worker to stop, without waiting. Safe in any thread and in signal handlers.
@@ -284,7 +289,7 @@ class Worker:
             grace: Seconds that handlers get, by default the worker's `grace`. A later call can shorten it. 0 discards read
                 ahead messages.
         """
-        self._run.request_stop(to_seconds(grace))
+        self._run.request_stop(_seconds("grace", grace))
 
     def __enter__(self) -> Self:
         self.start()
@@ -394,6 +399,14 @@ class Worker:
             yield self._config.subscriptions()
         finally:
             self._config = original
+
+
+def _seconds(name: str, value: Duration | None) -> float | None:
+    """Return a time limit as seconds. It may be negative, as the time left until a deadline that has passed."""
+    seconds = to_seconds(value)
+    if seconds is not None and not isinstance(seconds, SupportsFloat):
+        raise ValueError(f"{name}={value!r}: expected seconds as a number, a timedelta or None")
+    return None if seconds is None else float(seconds)
 
 
 def config_of(worker: Worker) -> WorkerConfig:
