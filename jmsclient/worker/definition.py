@@ -25,7 +25,7 @@ from jmsclient.trigger.middleware import Middleware
 
 
 class TriggerSettings(TypedDict, total=False):
-    """The keyword arguments of `Worker.trigger` and `Worker.join`. Each may be left out; times are seconds or `timedelta`s."""
+    """The keyword arguments of `Worker.trigger` and `Worker.join`. Each may be left out; a time is seconds or a `timedelta`."""
 
     name: str | None
     """The trigger's id in the history. Keep it stable, because entries under another name are not found. Default: the trigger's

@@ -75,7 +75,7 @@ def test_client_mode_listener_resumes_after_broker_restart(
         restart(artemis, restarts)
         restarted_at = time.monotonic()
         before = len(seen)
-        wait_until(lambda: len(seen) > before, 10.0)
+        wait_until(lambda: len(seen) > before)
         assert time.monotonic() - restarted_at < 10.0
         wait_until(lambda: set(seen) == set(sent))
         wait_until(lambda: acknowledged[-1:] == seen[-1:])
