@@ -165,7 +165,7 @@ async def test_transaction_belongs_to_the_task_that_began_it(connection: aio.Con
         await call(*arguments)
 
     await asyncio.gather(producer.send("a"), producer.send("b"))
-    for call in ([producer.send, "x"], [producer.send_many, "x"], [consumer.receive], [session.commit], [session.rollback]):
+    for call in ([producer.send, "x"], [producer.send_many, ["x"]], [consumer.receive], [session.commit], [session.rollback]):
         with pytest.raises(IllegalStateError, match="one TRANSACTED session per task"):
             await asyncio.create_task(second_task(*call))
     assert await remaining_messages(connection, queue) == []
