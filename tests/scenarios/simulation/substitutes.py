@@ -22,6 +22,7 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
+from jmsclient import clock
 from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import _takes_transaction
@@ -94,6 +95,7 @@ SUBSTITUTES = {
     threading.get_ident: _get_ident,
     queue: SimpleNamespace(SimpleQueue=lambda: SimpleQueue(_scheduler), Empty=queue.Empty),
     time: SimpleNamespace(monotonic=_monotonic, time=lambda: _scheduler.now + _scheduler.current.process.wall_ahead),
+    clock.monotonic: _monotonic,
     asyncio: SimpleNamespace(**{**vars(asyncio), "new_event_loop": lambda: EventLoop(_scheduler)}),
     Future: LibraryFuture,
     concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
