@@ -252,6 +252,16 @@ class Receiver(ABC):
             arrivals: Persistent deliveries that the application is about to see.
         """
 
+    def stream_offset(self, arrival: Arrival) -> int | None:
+        """Return the offset of an unacknowledged message in a stream, if the receiver supports `reserve`."""
+        return None
+
+    def reserve(self, offsets: range, expires_at: float) -> None:  # noqa: B027
+        """Note in the position that these messages may start before it is saved again. This replaces the previous note.
+
+        A receiver that resumes from that position after the wall clock time `expires_at` reports them as redelivered.
+        """
+
     def position_id(self, arrival: Arrival) -> str | None:
         """Identify a message by its position in a stream. A trigger calls this if the message has no id of its own.
 

@@ -159,6 +159,7 @@ class Lane:
         if is_first:
             _log_read_ahead(declaration, self.read_ahead)
             _warn_of_locking_timeout(declaration)
+            _warn_of_endless_redelivery(declaration, is_stream=receiver.is_stream or receiver is self._stream)
         if pool_role != "spare":
             _check_retention(declaration, receiver)
 
@@ -216,6 +217,15 @@ class Lane:
         report = self.pipeline.join()
         self.close_session()
         return report
+
+
+def _warn_of_endless_redelivery(declaration: Declaration, *, is_stream: bool) -> None:
+    if is_stream and declaration.in_doubt == "redeliver":
+        text = (
+            f"trigger {display_name(declaration.name)!r}: in_doubt='redeliver' repeats an In Doubt message forever, because "
+            f"the stream {display_name(declaration.destination)} has no delivery limit; use 'park' or 'dead_letter'"
+        )
+        emit("trigger", "endless_redelivery", text, level=logging.WARNING, trigger=declaration.name)
 
 
 def _warn_of_locking_timeout(declaration: Declaration) -> None:

@@ -3,6 +3,7 @@
 A stream gives every consumer every message. Only the process that holds the position's lease therefore consumes, and the others
 stand by. Saving the position is the stream's form of acknowledgement: it follows the completion of a message, and if a crash comes
 between the two, the message is delivered again. The position also holds the delivery counts, so it is saved before handlers start.
+A busy subscription saves it once for several messages instead, which it reserves in that position.
 Rules: TR-58, TR-30.
 """
 
@@ -32,6 +33,12 @@ SAVE_INTERVAL = 0.01
 RETRY_INTERVAL = 1.0
 """The maximum number of seconds between attempts to take the lease, or to reach the history."""
 BROKER_TIMEOUT = 5.0
+RESERVED_MESSAGES = 32
+"""The number of further messages that a busy subscription may start with one write of the position."""
+BUSY_STREAK = 100
+"""The number of dispatches without a pause that make a subscription busy. A process in a crash loop never gets that far."""
+MIN_TTL_TO_RESERVE = 3600.0
+"""With a shorter `history_ttl`, ordinary downtime would leave reserved messages In Doubt."""
 
 
 class ReportedPosition:
@@ -102,8 +109,13 @@ class StreamSubscription(Receiver):
         self._is_standing_by = False
         self._is_history_down = False
         self._commands = HistoryCommands(declaration, worker)
-        self._save_lock = threading.Lock()  # keeps an older position from overwriting a newer one
-        self._saved_at = -math.inf
+        self._save_lock = threading.Lock()  # keeps an older position from overwriting a newer one, and guards the reservation
+        self._is_saved = False  # whether the latest write has succeeded
+        self._called_at = -math.inf
+        self._streak = 0
+        self._reserved = range(0)  # the offsets that the stored position allows to start
+        self._reserved_by: Receiver | None = None
+        self._reserved_until = -math.inf
         self._moved = clock.wakeup()
         self._closing = clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-position", daemon=True)
@@ -138,10 +150,40 @@ class StreamSubscription(Receiver):
         position = self._position
         if position is None or self._is_history_down:
             return
-        try:
-            self._save(position, [self._commands.renew(call) for call in calls if isinstance(call, WorkItem) and call.claimed])
-        except HistoryUnavailableError as error:
-            self._report_outage(error)
+        now = self._clock.monotonic()
+        self._streak = self._streak + 1 if now - self._called_at < self._retry_interval else 0
+        self._called_at = now
+        is_busy = self._streak >= BUSY_STREAK and self._declaration.history_ttl >= MIN_TTL_TO_RESERVE
+        offsets = _first_delivery_offsets(calls) if is_busy else []
+        with self._save_lock:
+            if offsets and now < self._reserved_until and all(offset in self._reserved for offset in offsets):
+                return
+            self._end_reservation()
+            try:
+                if offsets:
+                    self._reserve(position, max(offsets) + 1)
+                else:
+                    self._save(
+                        position, [self._commands.renew(call) for call in calls if isinstance(call, WorkItem) and call.claimed]
+                    )
+            except HistoryUnavailableError as error:
+                self._report_outage(error)
+        self._called_at = self._clock.monotonic()  # the write may have taken longer than SAVE_INTERVAL
+
+    def _reserve(self, position: ReportedPosition, first: int) -> None:
+        """Save the position with a reservation of the messages from the offset `first`. Requires the save lock."""
+        offsets = range(first, first + RESERVED_MESSAGES)
+        receiver = self._reserved_by = self.present
+        if receiver is not None:
+            # The margin covers clocks that differ, and the time between a restart and its claims.
+            receiver.reserve(offsets, self._clock.wall() + 0.9 * self._declaration.history_ttl)
+        if self._save(position) and receiver is not None:
+            self._reserved, self._reserved_until = offsets, self._called_at + self._retry_interval
+
+    def _end_reservation(self) -> None:
+        receiver, self._reserved_by, self._reserved = self._reserved_by, None, range(0)
+        if receiver is not None:
+            receiver.reserve(self._reserved, 0.0)
 
     def release(self) -> None:
         """Save the final position and end the lease. Call this after the session has closed. Idempotent."""
@@ -150,6 +192,7 @@ class StreamSubscription(Receiver):
             self._thread.join()
         position, self._position = self._position, None
         if position is not None:
+            self._end_reservation()
             try:
                 self._lease.release(position.read())
             except HistoryUnavailableError as error:
@@ -206,24 +249,29 @@ class StreamSubscription(Receiver):
                 )
                 self._emit("stream_position_lost", text, logging.WARNING)
             self._position, self._is_standing_by = ReportedPosition(stored, self._moved.wake), False
+            self._streak = 0
             start = "its stored position" if stored else f"offset {self._spec.destination.offset}, because no position is stored"
             self._emit("stream_active", f"starts at {start}", logging.INFO)
         if self._receiver is None:
             spec = replace(self._spec, positions=self._position)
             self._receiver = self._session.open_receiver(spec, self._intake, self._clock.deadline(BROKER_TIMEOUT))
-        elif not self._is_history_down and self._clock.monotonic() - self._saved_at < SAVE_INTERVAL:
-            self._moved.wake()  # the pipeline has just saved the position, so look again later
+        elif self._is_saved and self._clock.monotonic() - self._called_at < SAVE_INTERVAL:
+            self._moved.wake()  # the pipeline keeps saving the position, so look again later
             return
-        if self._save(self._position):
+        with self._save_lock:
+            if self._clock.monotonic() >= self._reserved_until:
+                self._end_reservation()
+            is_saved = self._save(self._position)
+        if is_saved:
             self._intake.renewed()  # a new receiver gets demand only once its start is stored
         else:
             self._stand_by("its lease expired and another process has taken over", logging.WARNING)
 
     def _save(self, position: ReportedPosition, first: Sequence[Command] = ()) -> bool:
-        with self._save_lock:
-            is_saved = self._lease.save(position.read(), first)
-        self._saved_at = self._clock.monotonic() if is_saved else -math.inf
-        return is_saved
+        """Write the position, and return whether this process still holds the lease. Requires the save lock."""
+        self._is_saved = False  # in case the write raises
+        self._is_saved = self._lease.save(position.read(), first)
+        return self._is_saved
 
     def _stand_by(self, reason: str, level: int) -> None:
         if not self._is_standing_by:
@@ -258,3 +306,15 @@ class StreamSubscription(Receiver):
         self._stop_thread()
         if (receiver := self._receiver) is not None:
             receiver.close(deadline)
+
+
+def _first_delivery_offsets(calls: Sequence[WorkItem | ResolverCall]) -> list[int]:
+    """Return the offsets of the calls' messages, or none unless each call is the first for its message."""
+    offsets = []
+    for call in calls:
+        if not isinstance(call, WorkItem) or call.entry is not None or call.arrival.delivery_count != 1:
+            return []
+        if (offset := call.arrival.receiver.stream_offset(call.arrival)) is None:
+            return []
+        offsets.append(offset)
+    return offsets

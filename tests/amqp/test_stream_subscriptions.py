@@ -24,6 +24,7 @@ from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
+from jmsclient.trigger import stream_subscription
 from jmsclient.worker.worker import config_of
 from jmsclient_amqp.links import stream_receiver
 from tests.support.amqp.rabbitmq import channel_to, texts
@@ -296,6 +297,51 @@ def test_message_that_kills_its_process_reaches_the_delivery_limit(url, stream, 
     database.execute("UPDATE jmsclient_entries SET expires_at = expires_at - ?", (downtime,))
     database.close()
     assert run() == b"c"
+
+
+def stored_position(history, stream):
+    return json.loads(history.lookup("billing", Queue(stream).address, source=SOURCE).reason)
+
+
+@pytest.mark.parametrize(("history_ttl", "reserves"), [(3600, True), (3599, False)])
+def test_busy_subscription_starts_only_counted_or_reserved_messages(
+    subscriber, send, stream, history, ran, monkeypatch, history_ttl, reserves
+):
+    monkeypatch.setattr(stream_subscription, "BUSY_STREAK", 2)
+    monkeypatch.setattr(stream_subscription, "RESERVED_MESSAGES", 4)
+    monkeypatch.setattr(stream_subscription, "RETRY_INTERVAL", TIMEOUT)
+    positions = []
+    send("abcdefghijkl")
+    with subscriber(handler=lambda body: positions.append(stored_position(history, stream)), history_ttl=history_ttl):
+        wait_until(lambda: "l" in ran)
+    counted = {offset for offset, each in enumerate(positions) if [offset, offset, 1] in each["deliveries"]}
+    reserved = {offset for offset, each in enumerate(positions) if each["reserved"] and offset in range(*each["reserved"][:2])}
+    assert counted | reserved == set(range(12))
+    assert bool(reserved) is reserves
+    assert stored_position(history, stream)["reserved"] is None
+
+
+@pytest.mark.rule("TR-30")
+@pytest.mark.parametrize(("seconds_left", "expected"), [(3600, "abcd"), (-1, "ad")])
+def test_reserved_messages_are_in_doubt_once_the_history_may_have_forgotten_them(
+    subscriber, send, stream, history, ran, seconds_left, expected
+):
+    send("a")
+    with subscriber():
+        wait_until(lambda: "a" in ran)
+    send("bcd")
+    edit_position(history, stream, reserved=[1, 3, time.time() + seconds_left])
+    with subscriber():
+        wait_until(lambda: "d" in ran)
+    assert "".join(ran) == expected
+    assert len(list(history.in_doubt())) == 4 - len(expected)
+
+
+@pytest.mark.parametrize("subscription", [None, "billing"])
+@pytest.mark.parametrize("policy", ["redeliver", "park"])
+def test_endless_redelivery_is_reported_at_startup(subscriber, emitted, subscription, policy):
+    with subscriber(subscription=subscription, in_doubt=policy):
+        assert len(texts(emitted, "endless_redelivery")) == (policy == "redeliver")
 
 
 @pytest.mark.rule("TR-30")

@@ -25,10 +25,18 @@ class LastMessage(NamedTuple):
     """None if an earlier release has stored the position."""
 
 
+class Reservation(NamedTuple):
+    """The offsets that may have run since the position was saved, and the time until which the history remembers which did."""
+
+    start: int
+    stop: int
+    expires_at: float
+
+
 class StreamPosition:
     """A position in a stream. `start` is the destination's offset, and `opened_at` is the wall clock time of the first attach.
 
-    Any thread may call `to_text` and `finish`. The other methods run on the I/O thread.
+    Any thread may call `to_text` and `finish`, and set `reservation`. The other methods run on the I/O thread.
     """
 
     def __init__(self, start: int | str, opened_at: float) -> None:
@@ -39,6 +47,8 @@ class StreamPosition:
         """The known checksums of unacknowledged messages, by offset."""
         self._unfinished: dict[int, Arrival | int] = {}
         """For each unacknowledged offset, the current delivery, or else the number of past deliveries."""
+        self.reservation: Reservation | None = None
+        self._doubted = range(0)  # the offsets that count as delivered, because their reservation has expired
 
     @classmethod
     def from_text(cls, stored: str) -> StreamPosition:
@@ -50,7 +60,16 @@ class StreamPosition:
         position._unfinished = {offset: 0 for first, last in fields["unfinished"] for offset in range(first, last + 1)}
         for first, last, count in fields.get("deliveries", ()):
             position._unfinished.update(dict.fromkeys(range(first, last + 1), count))
+        if reserved := fields.get("reserved"):
+            position.reservation = Reservation(*reserved)
         return position
+
+    def take_over(self, now: float) -> None:
+        """Count the messages that an earlier process has reserved as delivered, unless the history still knows which have run."""
+        if self.reservation is not None and now >= self.reservation.expires_at:
+            self._doubted = range(self.reservation.start, self.reservation.stop)
+        else:
+            self.reservation = None
 
     def to_text(self) -> str:
         """Return the position as JSON, with the unacknowledged offsets and their delivery counts as ranges."""
@@ -67,6 +86,7 @@ class StreamPosition:
             "checksums": [] if first_checksum is None else [(first, first_checksum)],
             "unfinished": [run[:2] for run in _ranges(dict.fromkeys(counts, 0))],
             "deliveries": [run for run in _ranges(counts) if run[2]],
+            "reserved": self.reservation,
         }
         return json.dumps(fields)
 
@@ -82,7 +102,7 @@ class StreamPosition:
 
     def deliver(self, offset: int, arrival: Arrival) -> None:
         """Record a delivery of the message at `offset`, and set its delivery count."""
-        arrival.delivery_count = _deliveries(self._unfinished.get(offset, 0)) + 1
+        arrival.delivery_count = max(_deliveries(self._unfinished.get(offset, 0)), offset in self._doubted) + 1
         self._unfinished[offset] = arrival
 
     def advance(self, message: LastMessage) -> None:
@@ -109,6 +129,7 @@ class StreamPosition:
     def restart(self, now: float) -> None:
         """Move to the beginning of a stream that was created again."""
         self.start, self.opened_at, self.last = "first", now, None
+        self.reservation, self._doubted = None, range(0)
         self._unfinished.clear()
         self.checksums.clear()
 

@@ -16,7 +16,7 @@ from jmsclient_amqp.engine.delivery_states import ACCEPT, MODIFIED, RELEASED, De
 from jmsclient_amqp.links.receiver import ResumeState, integer_annotation
 from jmsclient_amqp.links.receiver_link import Phase
 from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
-from jmsclient_amqp.links.stream_position import LastMessage, StreamPosition
+from jmsclient_amqp.links.stream_position import LastMessage, Reservation, StreamPosition
 
 _RESUME_TIMEOUT: Final = 5.0
 
@@ -34,6 +34,7 @@ class StreamReceiver(RedeliveringReceiver):
         previous = spec.resume.position if isinstance(spec.resume, ResumeState) else None
         if previous is None and spec.positions is not None and spec.positions.stored:
             previous = StreamPosition.from_text(spec.positions.stored)
+            previous.take_over(context.clock.wall())
         start = spec.destination.offset
         self._position = position = previous or StreamPosition("next" if start is None else start, context.clock.wall())
         self.resume_state = ResumeState(source, position)
@@ -147,6 +148,12 @@ class StreamReceiver(RedeliveringReceiver):
         self.link.offset = self._position.encoded(resumed=True)
         self.link.recycle()
         self._sink.recall()
+
+    def stream_offset(self, arrival: Arrival) -> int | None:
+        return self._offsets.get(arrival.tag)
+
+    def reserve(self, offsets: range, expires_at: float) -> None:
+        self._position.reservation = Reservation(offsets.start, offsets.stop, expires_at) if offsets else None
 
     def position_id(self, arrival: Arrival) -> str | None:
         offset = None if self.spec.positions is None else integer_annotation(arrival, "x-stream-offset")
