@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -19,6 +19,7 @@ from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import (
     ConnectionLostError,
+    InvalidDestinationError,
     JmsClientError,
     RequestTimeoutError,
     ResourceAllocationError,
@@ -26,6 +27,7 @@ from jmsclient.errors import (
 )
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt, Sender
+from jmsclient.transport.replies import TemporaryQueueGoneError
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_message
 from jmsclient_jvm.slot import Slot
@@ -68,7 +70,19 @@ class JvmSender(Sender):
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
         self._closed = False
-        self._ensure_producer()
+        with self._noticing_deletion():
+            self._ensure_producer()
+
+    @contextmanager
+    def _noticing_deletion(self) -> Iterator[None]:
+        """Raise TemporaryQueueGoneError if the provider refuses a temporary queue as an invalid destination."""
+        try:
+            yield
+        except jpype.JException as exception:
+            is_temporary = isinstance(self._target, self._context.api.TemporaryQueue)
+            if is_temporary and isinstance(self._context.translate(exception), InvalidDestinationError):
+                raise TemporaryQueueGoneError(f"the temporary queue {self._address} has gone") from None
+            raise
 
     def _ensure_producer(self) -> None:
         if (session := self._slot.session) is not self._session:
@@ -83,9 +97,7 @@ class JvmSender(Sender):
         # JMS does not show whether a send waits for free capacity or for its confirmation, so the later deadline applies.
         deadline = clock.deadline(confirm_timeout)
         deadline = None if deadline is None or room_deadline is None else max(deadline, room_deadline)
-        future = self._slot.executor.submit(
-            partial(self._send_and_commit if self._commits_each_call else self._send_each, progress)
-        )
+        future = self._slot.executor.submit(partial(self._send_all, progress))
         try:
             yield from future.wait_in_steps(deadline, f"sending to {self._address}")
         except JmsClientError as error:
@@ -103,6 +115,10 @@ class JvmSender(Sender):
         finally:
             progress.cancel()
         return progress.receipts
+
+    def _send_all(self, progress: _SendProgress) -> None:
+        with self._noticing_deletion():
+            (self._send_and_commit if self._commits_each_call else self._send_each)(progress)
 
     def _send_and_commit(self, progress: _SendProgress) -> None:
         try:
