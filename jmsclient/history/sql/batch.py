@@ -12,7 +12,7 @@ from jmsclient.errors import LeaseLostError
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
 from jmsclient.history.sql import statements, tables
 from jmsclient.history.sql.dialect import Write, dialect_of
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.drivers import Driver
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import Key, from_row
 
@@ -25,14 +25,14 @@ class EntryBatch:
     """
 
     def __init__(
-        self, connection: Any, namespace: str, store_clock: tables.StoreClock, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
+        self, driver: Driver, namespace: str, store_clock: tables.StoreClock, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
     ) -> None:
-        self._connection = connection
+        self._driver = driver
         self._namespace = namespace
         self._store_clock = store_clock
         self._outbox = outbox
         self._in_snapshot = in_snapshot
-        self._dialect = dialect_of(connection)
+        self._dialect = dialect_of(driver)
         # For a server, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
         self._writes: list[Write] = []
@@ -51,13 +51,13 @@ class EntryBatch:
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
             # Skip the fast paths below, because they would claim any id that has no entry.
-            self._dialect.lock(self._connection, self._namespace, commands, preamble)
+            self._dialect.lock(self._driver, self._namespace, commands, preamble)
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
-            if reply := self._dialect.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
+            if reply := self._dialect.claim_new(self._driver, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]
                 return [reply]
         else:
-            replies = self._dialect.lock_and_upsert(self._connection, self._namespace, commands, self._store_clock, preamble)
+            replies = self._dialect.lock_and_upsert(self._driver, self._namespace, commands, self._store_clock, preamble)
         changed = [reply is not None for reply in replies]
         if not all(changed):
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
@@ -65,10 +65,10 @@ class EntryBatch:
             for index, key in remaining.items():
                 replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
             if self._writes:
-                self._dialect.write(self._connection, self._writes)
+                self._dialect.write(self._driver, self._writes)
         with_outgoing = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
         for trigger, completions in groupby(with_outgoing, lambda command: command.trigger):
-            self._outbox.add(self._connection, trigger, [message for command in completions for message in command.outgoing])
+            self._outbox.add(self._driver, trigger, [message for command in completions for message in command.outgoing])
         all_replies = cast("list[Reply]", replies)
         for reply in compress(all_replies, cautious):
             reply.cautious = True
@@ -82,9 +82,9 @@ class EntryBatch:
         # in `exchange`, which takes no predicate locks.
         avoid_update = self._in_snapshot and self._dialect.has_predicate_locks
         if len(completions) == 1 and completion.outcome != "joined" and not avoid_update:
-            if self._dialect.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
+            if self._dialect.complete_own(self._driver, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:
-                    self._outbox.add(self._connection, completion.trigger, completion.outgoing)
+                    self._outbox.add(self._driver, completion.trigger, completion.outgoing)
                 return
             preamble = ()
         for completion, reply in zip(completions, self.exchange(completions, preamble), strict=True):
@@ -98,11 +98,11 @@ class EntryBatch:
         """Complete a handler's entries and commit, in one round trip. Return False if the caller has to use `complete`."""
         if any(completion.outgoing or completion.outcome == "joined" for completion in completions):
             return False
-        return self._dialect.complete_and_commit(self._connection, self._namespace, completions, self._store_clock)
+        return self._dialect.complete_and_commit(self._driver, self._namespace, completions, self._store_clock)
 
     def expired_leases(self) -> list[Key]:
         """Return the keys of the claims whose own rows show an expired lease. This scans the table."""
-        rows = run(self._connection, statements.EXPIRED_LEASES, (self._store_clock.now(self._connection),)).rows
+        rows = self._driver.execute(statements.EXPIRED_LEASES, (self._store_clock.now(self._driver),)).rows
         return [cast("Key", tuple(map(self._dialect.decode_key_part, row))) for row in rows]
 
     def lookup(self, keys: Sequence[Key]) -> list[Entry | None]:
@@ -117,8 +117,8 @@ class EntryBatch:
         """Prepare to read these entries, and return the store's time."""
         if self._dialect.has_server:
             renewal_keys = map(tables.renewal_key, keys) if self._reads_renewals else ()
-            self._rows.update(self._dialect.read(self._connection, [*keys, *renewal_keys]))
-        return self._store_clock.now(self._connection)
+            self._rows.update(self._dialect.read(self._driver, [*keys, *renewal_keys]))
+        return self._store_clock.now(self._driver)
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
@@ -129,14 +129,12 @@ class EntryBatch:
         if isinstance(command, Renew) and new_entry is not None and (key, command.token) in self._in_snapshot:
             key, new_entry = tables.renewal_key(key), replace(new_entry, expires_at=new_entry.locked_until)
         self._rows[key] = new_entry
-        self._dialect.writer.save(
-            self._write, tables.encode_key(self._connection, key), command, before=old_entry, after=new_entry, now=now
-        )
+        self._dialect.writer.save(self._write, self._dialect.encode_key(key), command, before=old_entry, after=new_entry, now=now)
         return reply, True
 
     def _write(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
         if not self._dialect.has_server:
-            return run(self._connection, statement, values).rows
+            return self._driver.execute(statement, values).rows
         self._writes.append((statement, values))
         return ()
 
@@ -150,7 +148,7 @@ class EntryBatch:
 
     def _read_row(self, key: Key, now: float) -> StoredEntry | None:
         if not self._dialect.has_server:
-            rows = run(self._connection, statements.SELECT, key).rows
+            rows = self._driver.execute(statements.SELECT, key).rows
             stored = from_row(rows[0]) if rows else None
         else:
             stored = self._rows.get(key)

@@ -1,4 +1,4 @@
-# ruff: noqa: S608, B027  statements are built from constants, and most hooks are optional
+# ruff: noqa: S608  statements are built from constants, and most hooks are optional
 """The interface between `SqlHistory` and a database. The defaults are the SQL that several databases share."""
 
 from __future__ import annotations
@@ -6,17 +6,18 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Any, Protocol
+from typing import Any, Generic, Protocol, TypeVar
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql.databases import DIALECTS, load
-from jmsclient.history.sql.drivers import Result, driver_of, run
+from jmsclient.history.sql.drivers import Driver, Result, driver_of
 from jmsclient.history.sql.marks import ServerMark, ServerState
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
 from jmsclient.history.sql.rows import Key, RowWriter
 from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
 
+D = TypeVar("D", bound=Driver)
 Write = tuple[str, Sequence[Any]]
 """A statement and its values."""
 
@@ -39,14 +40,12 @@ class StoreTime(Protocol):
     def server_time_offset(self) -> float: ...
 
 
-class Dialect(ABC):
+class Dialect(ABC, Generic[D]):
     """The SQL and the locking of one database. A dialect has no state.
 
-    Each `connection` has an open transaction. A `preamble` lists statements to run first, in the same round trip if possible.
+    Each `driver` has an open transaction. A `preamble` lists statements to run first, in the same round trip if possible.
     """
 
-    name: str
-    """The database's name in SQLAlchemy and Django."""
     has_server = True
     """Whether the database is a server: it has its own clock, runs writers in parallel, and can fail over."""
     has_transactional_ddl = True
@@ -67,24 +66,24 @@ class Dialect(ABC):
         """Return the statements that create the outbox's missing tables."""
 
     @abstractmethod
-    def missing(self, connection: Any, names: Sequence[str]) -> bool:
+    def missing(self, driver: D, names: Sequence[str]) -> bool:
         """Return whether any of the named tables or indexes is missing, without taking locks."""
 
     @abstractmethod
-    def table_bytes(self, connection: Any, table: str) -> int:
+    def table_bytes(self, driver: D, table: str) -> int:
         """Return the space that a table and its indexes take."""
 
-    def lock_schema(self, connection: Any) -> None:
+    def lock_schema(self, driver: D) -> None:
         """Wait until no other process is creating tables."""
 
-    def check(self, connection: Any) -> None:
+    def check(self, driver: D) -> None:
         """Raise HistorySetupError if the history cannot keep its guarantees on this connection."""
 
-    def is_in_memory(self, connection: Any) -> bool:
+    def is_in_memory(self, driver: D) -> bool:
         """Return whether the database is in memory, where other connections may not share it."""
         return False
 
-    def uses_snapshot(self, connection: Any) -> bool:
+    def uses_snapshot(self, driver: D) -> bool:
         """Return whether the open transaction is known to fail if it writes a row that changed after its first query."""
         return False
 
@@ -98,7 +97,7 @@ class Dialect(ABC):
 
     # -- transactions -------------------------------------------------------------------------------------------------
 
-    def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
+    def limit_transaction(self, driver: D, seconds: float, *, flush: bool = True) -> list[str]:
         """Make a new transaction READ COMMITTED, and limit its waits for locks and for the client (TR-49).
 
         Returns:
@@ -108,7 +107,7 @@ class Dialect(ABC):
         return []
 
     @abstractmethod
-    def begin_handler(self, connection: Any, label: str) -> bool:
+    def begin_handler(self, driver: D, label: str) -> bool:
         """Label a handler's transaction for `terminate`, and set the savepoint that shows whether the handler has ended it.
 
         Returns:
@@ -116,45 +115,42 @@ class Dialect(ABC):
         """
 
     @abstractmethod
-    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+    def end_handler(self, driver: D, commit_within: float, *, resets: bool) -> list[str]:
         """Return the preamble of a completion, which releases the savepoint and limits the time until the commit.
 
-        `resets` is false if `reset` will not be called, because the application ends the transaction.
+        `resets` is false if `take_reset` will not be called, because the application ends the transaction.
         """
 
-    def needs_reset(self, connection: Any) -> bool:
-        """Return whether the last transaction has changed the connection's session."""
-        return False
+    def take_reset(self, driver: D) -> str | None:
+        """Return the statement that undoes the ended transaction's changes to the session, or None if there were none."""
+        return None
 
-    def reset(self, connection: Any) -> None:
-        """Undo the changes to the session. Call this after the commit or rollback."""
-
-    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+    def monitor(self, driver: D, label: str, context: MonitorContext) -> HandlerMonitor | None:
         """Return a monitor for a handler's transaction, or None if there is no server to wait for."""
         return None
 
-    def terminate(self, connection: Any, labels: list[str]) -> None:
+    def terminate(self, driver: D, labels: list[str]) -> None:
         """End the transactions that have these labels."""
 
-    def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
+    def dead_blockers(self, driver: D, expired: Callable[[], dict[str, Key]]) -> list[Key]:
         """Return the keys whose transactions may block others, among the entries with `expired` leases, given by label."""
         return []
 
-    def check_commits(self, connection: Any, age: float, timeout: float) -> None:
+    def check_commits(self, driver: D, age: float, timeout: float) -> None:
         """Raise HistoryUnavailableError if the server still holds a commit whose client disconnected `age` seconds ago."""
 
     # -- entries ------------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, driver: D, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         """Insert the row that `entries.apply` gives for a first claim. If the key has a row, lock it and return None."""
 
     @abstractmethod
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
+    def complete_own(self, driver: D, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         """Complete a claim that has the completion's token and no parked copy. Return False to leave it to `entries.apply`."""
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: D, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
         """Claim new ids and commit in one round trip, which need not wait for the disk. `seconds` limits the waits for locks.
 
@@ -163,7 +159,7 @@ class Dialect(ABC):
         """
         return None
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+    def complete_and_commit(self, driver: D, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
         """Check the handler's savepoint, complete claims that have the completions' tokens, and commit, in one round trip.
 
         Returns:
@@ -171,44 +167,44 @@ class Dialect(ABC):
         """
         return False
 
-    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    def lock(self, driver: D, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         """Lock the commands' entries against other writers, including entries that do not exist yet."""
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
+        self, driver: D, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
     ) -> list[Reply | None]:
         """Lock the entries, and apply the commands that have a fast path. Return their replies, and None for the others."""
-        self.lock(connection, namespace, commands, preamble)
+        self.lock(driver, namespace, commands, preamble)
         return [None] * len(commands)
 
-    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+    def write(self, driver: D, writes: Sequence[Write]) -> None:
         """Run the statements of `writer` in order."""
         for statement, values in writes:
-            run(connection, statement, values)
+            driver.execute(statement, values)
 
-    def purge(self, connection: Any, now: float, limit: int) -> int:
+    def purge(self, driver: D, now: float, limit: int) -> int:
         """Delete at most `limit` expired entries, and return their number."""
-        return run(connection, PURGE, (now, limit, now)).count
+        return driver.execute(PURGE, (now, limit, now)).count
 
     # -- a server's entries, time and marks; see `marks.py` -----------------------------------------------------------
 
-    def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
+    def read(self, driver: D, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         """Return the stored entries of these keys, including expired ones."""
         raise NotImplementedError
 
-    def server_time(self, connection: Any) -> float:
+    def server_time(self, driver: D) -> float:
         """Return the server's current time in seconds since the epoch."""
         raise NotImplementedError
 
-    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
+    def read_mark(self, driver: D, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
         """Return the server's time, its state and the current mark."""
         raise NotImplementedError
 
-    def lock_marks(self, connection: Any) -> None:
+    def lock_marks(self, driver: D) -> None:
         """Wait until no other process is writing a mark."""
         raise NotImplementedError
 
-    def read_backup_time(self, connection: Any) -> float | None:
+    def read_backup_time(self, driver: D) -> float | None:
         """Return the server's `ServerMark.backup_at`."""
         return None
 
@@ -223,28 +219,28 @@ class Dialect(ABC):
         """Return the text to append to a driver's error."""
         return ""
 
-    def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
+    def lock_queue(self, driver: D, key: Sequence[str]) -> None:
         """Lock a queue, or with a key of two parts a trigger's delayed messages, until the transaction ends."""
 
-    def lease_queue(self, connection: Any, key: Sequence[str], owner: str, now: float, until: float) -> bool:
+    def lease_queue(self, driver: D, key: Sequence[str], owner: str, now: float, until: float) -> bool:
         """Lease a locked queue. Return False if another owner has the lease."""
-        return bool(run(connection, _LEASE, (*key, owner, until, now)).count)
+        return bool(driver.execute(_LEASE, (*key, owner, until, now)).count)
 
-    def prefer_indexes(self, connection: Any) -> None:
+    def prefer_indexes(self, driver: D) -> None:
         """Prepare a transaction that has not called `lock_queue` for `run_indexed`."""
 
-    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+    def run_indexed(self, driver: D, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
         """Run a statement on the table of messages through an index, whatever the table's statistics say."""
-        return run(connection, statement, values)
+        return driver.execute(statement, values)
 
-    def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
+    def distinct(self, driver: D, column: str, condition: str, values: Sequence[Any]) -> list[str]:
         """List the values of a column among the messages that meet a condition on the index's earlier columns."""
-        return [name for (name,) in self.run_indexed(connection, _SELECT_DISTINCT.format(column, condition), [*values] * 2).rows]
+        return [name for (name,) in self.run_indexed(driver, _SELECT_DISTINCT.format(column, condition), [*values] * 2).rows]
 
-    def by_trigger(self, connection: Any, namespace: str, query: str) -> Sequence[Any]:
+    def by_trigger(self, driver: D, namespace: str, query: str) -> Sequence[Any]:
         """Return each trigger that has messages, with the value of `query`, in which `{}` stands for the trigger's condition."""
         value = query.format("namespace = ? AND trigger_id = name")
-        return self.run_indexed(connection, f"SELECT name, ({value}) FROM ({_TRIGGERS}) AS unsent", [namespace] * 3).rows
+        return self.run_indexed(driver, f"SELECT name, ({value}) FROM ({_TRIGGERS}) AS unsent", [namespace] * 3).rows
 
     def key_condition(self, queue: Sequence[str], state: str, keys: Sequence[str]) -> Write:
         """Return a condition that finds the refused or held messages with these keys through the key index, and its values."""
@@ -262,15 +258,15 @@ class Dialect(ABC):
         return f"CREATE INDEX IF NOT EXISTS {KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"
 
 
-def dialect_of(connection: Any) -> Dialect:
+def dialect_of(connection: Any) -> Dialect[Any]:
     """Return the dialect of a DB-API or SQLAlchemy connection. Raises ConfigurationError for an unsupported driver."""
     return dialect_named(driver_of(connection).database)
 
 
 @cache
-def dialect_named(name: str) -> Dialect:
+def dialect_named(name: str) -> Dialect[Any]:
     """Return the dialect that SQLAlchemy or Django calls `name`. Raises ConfigurationError for an unsupported database."""
     if name not in DIALECTS:
         raise ConfigurationError(f"dialect={name!r}: expected one of {', '.join(map(repr, DIALECTS))}")
-    dialect: Dialect = load(DIALECTS[name])()
+    dialect: Dialect[Any] = load(DIALECTS[name])()
     return dialect

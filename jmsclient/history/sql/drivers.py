@@ -8,6 +8,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Any
 
@@ -27,18 +28,16 @@ MISSING_TABLES_ADVICE = (
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
 )
 
-Transaction = Callable[[], AbstractContextManager[Any]]
+Transaction = Callable[[], AbstractContextManager["Driver"]]
 """A function that lends a connection in a new transaction."""
 
 
+@dataclass(slots=True)
 class Result:
     """The rows of a query, or the number of rows that a statement changed."""
 
-    __slots__ = ("count", "rows")
-
-    def __init__(self, rows: Sequence[Any], count: int) -> None:
-        self.rows = rows
-        self.count = count
+    rows: Sequence[Any]
+    count: int
 
 
 class Driver(ABC):
@@ -306,9 +305,9 @@ def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
 
 
 @contextmanager
-def atomic(connection: Any) -> Iterator[None]:
+def atomic(driver: Driver) -> Iterator[None]:
     """Run the block in the connection's transaction, or in a new one if the connection would commit each statement."""
-    if not (driver := driver_of(connection)).needs_begin:
+    if not driver.needs_begin:
         yield
         return
     driver.execute(driver.begin_statement)
@@ -324,8 +323,8 @@ def atomic(connection: Any) -> Iterator[None]:
 class history_errors:  # noqa: N801  # a class, because a generator-based context manager is slower and runs per message
     """A context manager that translates driver errors into history errors."""
 
-    def __init__(self, connection: Any) -> None:
-        self._driver = driver_of(connection)
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
 
     def __enter__(self) -> None:
         pass

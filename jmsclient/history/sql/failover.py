@@ -11,9 +11,8 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
@@ -21,6 +20,7 @@ from jmsclient.events import emit
 from jmsclient.history.entries import Claim, Command, Complete, Reply, State
 from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.dialect import dialect_of
+from jmsclient.history.sql.drivers import Driver, Transaction
 from jmsclient.history.sql.marks import ServerMark, ServerState, write_mark
 from jmsclient.history.suggestions import trust_command
 
@@ -54,9 +54,7 @@ class FailoverDetector:
     `transaction` lends a connection in a new transaction, and `display_name` returns the history's name for events.
     """
 
-    def __init__(
-        self, namespace: str, transaction: Callable[[], AbstractContextManager[Any]], display_name: Callable[[], str]
-    ) -> None:
+    def __init__(self, namespace: str, transaction: Transaction, display_name: Callable[[], str]) -> None:
         self.enabled = False
         """Whether the database is known to be a server."""
         self.lost_at: float | None = None
@@ -87,7 +85,7 @@ class FailoverDetector:
         with self._check_lock:
             return self.enabled and self._check(trust=True)
 
-    def since_loss(self, connection: Any, commands: Sequence[Command], preamble: Sequence[str]) -> float:
+    def since_loss(self, driver: Driver, commands: Sequence[Command], preamble: Sequence[str]) -> float:
         """Return the seconds since the latest data loss, or infinity if there was none or `trust` has dismissed it.
 
         If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
@@ -96,7 +94,7 @@ class FailoverDetector:
         needs_query = (
             self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
         )
-        if not needs_query or (observation := self._inspect(connection, preamble)) is None:
+        if not needs_query or (observation := self._inspect(driver, preamble)) is None:
             return monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._next_check_at = None, -math.inf
@@ -121,8 +119,8 @@ class FailoverDetector:
         latest = self._latest_completions
         self._completions_to_verify += tuple(committed for committed in latest if committed not in self._completions_to_verify)
         try:
-            with self._transaction() as connection:
-                observation, was_cautious = self._update(connection, trust=trust)
+            with self._transaction() as driver:
+                observation, was_cautious = self._update(driver, trust=trust)
         except HistoryUnavailableError as error:
             if trust or not _is_unsupported(error):
                 raise
@@ -135,12 +133,12 @@ class FailoverDetector:
             self._apply_observation(observation)
         return was_cautious
 
-    def _update(self, connection: Any, *, trust: bool) -> tuple[_Observation | None, bool]:
-        observation = self._inspect(connection)
+    def _update(self, driver: Driver, *, trust: bool) -> tuple[_Observation | None, bool]:
+        observation = self._inspect(driver)
         if observation is not None and (trust or not observation.is_stored):
-            dialect_of(connection).lock_marks(connection)
+            dialect_of(driver).lock_marks(driver)
             # Another process may have written the mark while this process waited for the lock.
-            observation = self._inspect(connection)
+            observation = self._inspect(driver)
         if observation is None:
             if trust:
                 raise HistoryUnavailableError(f"history {self._display_name()} is a read-only standby; connect to the primary")
@@ -151,24 +149,24 @@ class FailoverDetector:
                 mark=replace(observation.mark, number=observation.mark.number + 1, trusted=True), is_stored=False
             )
         if not observation.is_stored:
-            write_mark(connection, observation.mark)
+            write_mark(driver, observation.mark)
         return observation, was_cautious
 
-    def _inspect(self, connection: Any, preamble: Sequence[str] = ()) -> _Observation | None:
+    def _inspect(self, driver: Driver, preamble: Sequence[str] = ()) -> _Observation | None:
         """Compare the server with the stored mark and with this process's own writes. Return None on a standby."""
         last = self._last_observation
-        now, server, mark = dialect_of(connection).read_mark(connection, preamble)
+        now, server, mark = dialect_of(driver).read_mark(driver, preamble)
         if server.timeline is None:
             return None
         changed = last is None or last.server != server
         # Processes may use different durability settings. The weakest setting wins, so that they do not keep overwriting each
         # other's marks.
         outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
-        backup_at = dialect_of(connection).read_backup_time(connection) if outdated else None
+        backup_at = dialect_of(driver).read_backup_time(driver) if outdated else None
         previous = mark or (last and last.mark)
         cause = previous.loss_cause(server, backup_at) if previous else None
         if cause is None and changed and last is not None and (mark is None or mark.lost_at <= last.mark.lost_at):
-            cause = "was restored or emptied" if self._has_lost_completion(connection) else None
+            cause = "was restored or emptied" if self._has_lost_completion(driver) else None
         if mark is not None and cause is None and not outdated:
             return _Observation(now, server, mark, is_stored=True)
         mark = mark or ServerMark(number=0, server=server, written_at=now, backup_at=None)
@@ -177,7 +175,7 @@ class FailoverDetector:
             mark = replace(mark, lost_at=now, cause=cause, trusted=False)
         return _Observation(now, server, mark, is_stored=False)
 
-    def _has_lost_completion(self, connection: Any) -> bool:
+    def _has_lost_completion(self, driver: Driver) -> bool:
         now = monotonic()
         completions = [
             committed.completion
@@ -185,7 +183,7 @@ class FailoverDetector:
             if now < committed.valid_until
         ]
         tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
-        stored = dialect_of(connection).read(connection, list(tokens))
+        stored = dialect_of(driver).read(driver, list(tokens))
         return any(
             key not in stored or (stored[key].state, stored[key].token) == (State.PROCESSING, token)
             for key, token in tokens.items()

@@ -11,7 +11,7 @@ import json
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.drivers import Driver
 
 NOT_DURABLE, ON_DISK, ON_STANDBYS = range(3)
 """The durability levels: where a transaction is stored by the time its commit returns."""
@@ -80,10 +80,10 @@ def parse_mark(number: float, mark_json: str | None) -> ServerMark | None:
     return ServerMark(**_known_fields(ServerMark, stored))
 
 
-def write_mark(connection: Any, mark: ServerMark) -> None:
+def write_mark(driver: Driver, mark: ServerMark) -> None:
     """Store the current mark. The transaction must have called `Dialect.lock_marks` before it read the previous mark."""
     stored = asdict(mark)
-    run(connection, _WRITE, (stored.pop("number"), json.dumps(stored)))
+    driver.execute(_WRITE, (stored.pop("number"), json.dumps(stored)))
 
 
 def _known_fields(kind: type, stored: dict[str, Any]) -> dict[str, Any]:

@@ -13,11 +13,11 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.sql.drivers import Transaction, driver_of
+from jmsclient.history.sql.drivers import Driver, Transaction
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 
 UNREACHABLE_TIMEOUT = 60.0
@@ -45,8 +45,8 @@ def label_of(key: Sequence[str]) -> str:
 class HandlerMonitor(ABC):
     """A context manager that disconnects the handler in its block if it waits in vain. Only a slow handler starts a thread."""
 
-    def __init__(self, connection: Any, label: str, context: MonitorContext) -> None:
-        self._driver = driver_of(connection)
+    def __init__(self, driver: Driver, label: str, context: MonitorContext) -> None:
+        self._driver = driver
         self._label = label
         self._context = context
         self._lock = threading.Lock()  # held only while disconnecting, so that this never happens after the handler has returned

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from jmsclient.history.notices import Notice
 from jmsclient.history.sql.dialect import dialect_of
-from jmsclient.history.sql.drivers import Transaction, run
+from jmsclient.history.sql.drivers import Transaction
 
 TABLE = "jmsclient_notices"
 _PURGE = "DELETE FROM jmsclient_notices WHERE expires_at <= ?"
@@ -16,7 +16,7 @@ _READ = "SELECT name, text, posted_at FROM jmsclient_notices WHERE namespace = ?
 
 
 class SqlNoticeBoard:
-    """A `NoticeBoard` in a table. `writing` and `reading` lend a connection, and `now(connection)` returns the store's time."""
+    """A `NoticeBoard` in a table. `writing` and `reading` lend a connection, and `now(driver)` returns the store's time."""
 
     def __init__(self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float]) -> None:
         self._namespace = quote(namespace, errors="surrogatepass")
@@ -25,13 +25,13 @@ class SqlNoticeBoard:
         self._now = now
 
     def post(self, subject: str, name: str, text: str, ttl: float) -> None:
-        with self._borrow_write_connection() as connection:
-            now = self._now(connection)
-            run(connection, _PURGE, (now,))
-            run(connection, dialect_of(connection).post_notice, (self._namespace, subject, name, text, now, now + ttl))
+        with self._borrow_write_connection() as driver:
+            now = self._now(driver)
+            driver.execute(_PURGE, (now,))
+            driver.execute(dialect_of(driver).post_notice, (self._namespace, subject, name, text, now, now + ttl))
 
     def read(self, subject: str) -> list[Notice]:
-        with self._borrow_read_connection() as connection:
-            now = self._now(connection)
-            rows = run(connection, _READ, (self._namespace, subject, now)).rows
+        with self._borrow_read_connection() as driver:
+            now = self._now(driver)
+            rows = driver.execute(_READ, (self._namespace, subject, now)).rows
         return [Notice(name, text, max(0.0, now - posted_at)) for name, text, posted_at in rows]

@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import accumulate
 from typing import Any
 from urllib.parse import quote, unquote
@@ -25,7 +25,7 @@ from jmsclient.history.outbox import (
 )
 from jmsclient.history.sql import tables
 from jmsclient.history.sql.dialect import dialect_named, dialect_of
-from jmsclient.history.sql.drivers import Result, Transaction, history_errors, run
+from jmsclient.history.sql.drivers import Driver, Result, Transaction, driver_of, history_errors
 from jmsclient.history.sql.statements import KEY_INDEX, ORDER_INDEX
 
 TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
@@ -78,7 +78,7 @@ def row_values(namespace: str, trigger: str, message: Outgoing) -> tuple[Any, ..
 
 
 class SqlOutbox(OutboxStore):
-    """An `OutboxStore` in tables. `writing` and `reading` lend a connection, and `now(connection)` returns the store's time."""
+    """An `OutboxStore` in tables. `writing` and `reading` lend a connection, and `now(driver)` returns the store's time."""
 
     supports_delays = True
 
@@ -94,23 +94,24 @@ class SqlOutbox(OutboxStore):
 
     def add(self, connection: Any, trigger: str, messages: Sequence[Outgoing]) -> None:
         """Append messages in the connection's transaction."""
-        if not self._seen_tables and self._may_create and dialect_of(connection).has_transactional_ddl:
-            _create(connection)
+        driver = driver_of(connection)
+        if not self._seen_tables and self._may_create and dialect_of(driver).has_transactional_ddl:
+            _create(driver)
         for part in _split_for_inserts(messages):
             values = [value for message in part for value in row_values(self._namespace, trigger, message)]
-            run(connection, INSERT + ", ".join([ROW] * len(part)), values)
+            driver.execute(INSERT + ", ".join([ROW] * len(part)), values)
 
-    def try_create(self, connection: Any) -> None:
+    def try_create(self, driver: Driver) -> None:
         """Create the missing tables, unless the user may not. An application without an outbox does not need them."""
-        with suppress(HistorySetupError), history_errors(connection):
-            _create(connection)
+        with suppress(HistorySetupError), history_errors(driver):
+            _create(driver)
 
     def prepare(self) -> None:
         if not self._exists():
             if not self._may_create:
                 raise ConfigurationError(MISSING_TABLES_TEXT)
-            with self._writing() as connection:
-                _create(connection)
+            with self._writing() as driver:
+                _create(driver)
         elif self._may_create:
             with suppress(JmsClientError):  # the table may be busy, or belong to another user
                 self._add_key_index()
@@ -133,23 +134,22 @@ class SqlOutbox(OutboxStore):
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
         waiting = f"FROM jmsclient_outbox WHERE {_WAITING_CONDITION}"
-        with self._writing() as connection:
-            _lock(connection, key)
-            now = self._now(connection)
-            if not dialect_of(connection).lease_queue(connection, key, owner, now, now + lease):
+        with self._locked(key) as driver:
+            now = self._now(driver)
+            if not dialect_of(driver).lease_queue(driver, key, owner, now, now + lease):
                 return None
             head_rows = _run_indexed(
-                connection, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
+                driver, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
             ).rows
             if not head_rows:
                 return []
             # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
             batch = _id_condition([position for position, _ in _within_batch_bytes(head_rows)])
-            rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
-            blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
+            rows = _run_indexed(driver, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
+            blocked = self._blocked_keys(driver, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
                 _run_indexed(
-                    connection,
+                    driver,
                     f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING_CONDITION} AND {_id_condition(held)}",
                     key,
                 )
@@ -160,15 +160,14 @@ class SqlOutbox(OutboxStore):
         by_reason: dict[str, list[int]] = {}
         for position, reason in refused.items():
             by_reason.setdefault(_ascii(reason), []).append(position)
-        with self._writing() as connection:
-            _lock(connection, key)
+        with self._locked(key) as driver:
             if sent:
-                _run_indexed(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING_CONDITION} AND {_id_condition(sent)}", key)
+                _run_indexed(driver, f"DELETE FROM jmsclient_outbox WHERE {_WAITING_CONDITION} AND {_id_condition(sent)}", key)
             for reason, positions in by_reason.items():
                 condition = f"{_WAITING_CONDITION} AND {_id_condition(positions)}"
                 update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {condition}"
-                _run_indexed(connection, update, (reason, *key))
-            run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE_CONDITION} AND owner = ?", (*key, owner))
+                _run_indexed(driver, update, (reason, *key))
+            driver.execute(f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE_CONDITION} AND owner = ?", (*key, owner))
 
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
         backlogs = []
@@ -188,11 +187,10 @@ class SqlOutbox(OutboxStore):
         key = self._key(*message.queue)
         requeue = "UPDATE jmsclient_outbox SET state = 'waiting', reason = NULL"
         action = requeue if retry else "DELETE FROM jmsclient_outbox"
-        with self._writing() as connection:
-            _lock(connection, key)
-            _run_indexed(connection, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
+        with self._locked(key) as driver:
+            _run_indexed(driver, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
             if message.key:
-                self._run_for_keys(connection, requeue, key, "held", [message.key])
+                self._run_for_keys(driver, requeue, key, "held", [message.key])
 
     def held(self, queue: OutboxQueue) -> list[Row]:
         select = f"SELECT id, order_key, envelope FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = 'held' ORDER BY id"
@@ -201,10 +199,9 @@ class SqlOutbox(OutboxStore):
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
         key = self._key(*queue)
         update = f"UPDATE jmsclient_outbox SET envelope = ? WHERE {_QUEUE_CONDITION} AND state IN ('refused', 'held') AND id = ?"
-        with self._writing() as connection:
-            _lock(connection, key)
+        with self._locked(key) as driver:
             for position, envelope in envelopes.items():
-                _run_indexed(connection, update, (envelope, *key, position))
+                _run_indexed(driver, update, (envelope, *key, position))
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: _due_time(state) for trigger, state in self._by_trigger(_FIRST_DELAYED_STATE, triggers).items()}
@@ -214,21 +211,20 @@ class SqlOutbox(OutboxStore):
             return 0
         key = self._key(trigger)
         in_range = "FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = ? AND state BETWEEN ? AND ?"
-        with self._writing() as connection:
-            _lock(connection, key)
+        with self._locked(key) as driver:
             select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT ?"
             head_rows = _within_batch_bytes(
-                _run_indexed(connection, select, (*key, _DELAYED, _delayed_state(now), BATCH_MESSAGES)).rows
+                _run_indexed(driver, select, (*key, _DELAYED, _delayed_state(now), BATCH_MESSAGES)).rows
             )
             if not head_rows:
                 return 0
             batch = f"{in_range} AND id + 0 IN ({','.join(str(row[0]) for row in head_rows)})"
             values = (*key, head_rows[0][1], head_rows[-1][1])
-            rows = _run_indexed(connection, f"SELECT destination, order_key, envelope {batch} {_DUE_ORDER}", values).rows
+            rows = _run_indexed(driver, f"SELECT destination, order_key, envelope {batch} {_DUE_ORDER}", values).rows
             # Insert new rows instead of changing the state, because a message needs a new id to go to the end of its queue.
-            _run_indexed(connection, f"DELETE {batch}", values)
+            _run_indexed(driver, f"DELETE {batch}", values)
             messages = [Outgoing(_unescape(destination), order_key, bytes(envelope)) for destination, order_key, envelope in rows]
-            self.add(connection, trigger, messages)
+            self.add(driver, trigger, messages)
         return len(messages)
 
     def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:
@@ -242,41 +238,51 @@ class SqlOutbox(OutboxStore):
         select = f"SELECT destination, count(*), min(state) FROM jmsclient_outbox WHERE {_DELAYED_CONDITION} GROUP BY destination"
         return {_unescape(name): (count, _due_time(state)) for name, count, state in self._query(select, self._key(trigger))}
 
-    def _blocked_keys(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
+    @contextmanager
+    def _locked(self, key: Sequence[str]) -> Iterator[Driver]:
+        """Lend a connection in a transaction that has locked an outbox queue.
+
+        Without the lock, a message could be held back behind a refused message that another transaction has just resolved.
+        """
+        with self._writing() as driver:
+            dialect_of(driver).lock_queue(driver, key)
+            yield driver
+
+    def _blocked_keys(self, driver: Driver, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
         any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED_CONDITION} ORDER BY id LIMIT 1"
-        if not keys or not _run_indexed(connection, any_refused, queue).rows:
+        if not keys or not _run_indexed(driver, any_refused, queue).rows:
             return set()
         parts = (keys[start : start + _KEYS_PER_QUERY] for start in range(0, len(keys), _KEYS_PER_QUERY))
         select = "SELECT order_key FROM jmsclient_outbox"
-        return {key for part in parts for (key,) in self._run_for_keys(connection, select, queue, "refused", part).rows}
+        return {key for part in parts for (key,) in self._run_for_keys(driver, select, queue, "refused", part).rows}
 
-    def _run_for_keys(self, connection: Any, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
+    def _run_for_keys(self, driver: Driver, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
         """Run a statement on the refused or held messages with these keys."""
-        if not self._has_key_index(connection):
+        if not self._has_key_index(driver):
             condition = f"{_QUEUE_CONDITION} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
-            return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
-        condition, values = dialect_of(connection).key_condition(queue, state, keys)
-        return _run_indexed(connection, f"{statement} WHERE {condition}", values, KEY_INDEX)
+            return _run_indexed(driver, f"{statement} WHERE {condition}", (*queue, state, *keys))
+        condition, values = dialect_of(driver).key_condition(queue, state, keys)
+        return _run_indexed(driver, f"{statement} WHERE {condition}", values, KEY_INDEX)
 
-    def _has_key_index(self, connection: Any) -> bool:
-        self._seen_key_index = self._seen_key_index or not tables.missing(connection, [KEY_INDEX])
+    def _has_key_index(self, driver: Driver) -> bool:
+        self._seen_key_index = self._seen_key_index or not tables.missing(driver, [KEY_INDEX])
         return self._seen_key_index
 
     def _add_key_index(self) -> None:
-        with self._reading() as connection:
-            if self._has_key_index(connection):
+        with self._reading() as driver:
+            if self._has_key_index(driver):
                 return
-        with self._writing() as connection:
-            tables.create(connection, [dialect_of(connection).key_index()])
+        with self._writing() as driver:
+            tables.create(driver, [dialect_of(driver).key_index()])
 
     def _key(self, *parts: str) -> tuple[str, ...]:
         return tuple(map(_escape, (self._namespace, *parts)))
 
     def _exists(self) -> bool:
         if not self._seen_tables:
-            with self._reading() as connection:
-                self._seen_tables = not tables.missing(connection, TABLES)
+            with self._reading() as driver:
+                self._seen_tables = not tables.missing(driver, TABLES)
         return self._seen_tables
 
     def _destinations(self, trigger: str, state: str) -> list[str]:
@@ -295,32 +301,32 @@ class SqlOutbox(OutboxStore):
         return count * (last - first + 1) // (last_counted_position - first + 1), max(0.0, time.time() - oldest)
 
     def _distinct(self, column: str, condition: str, values: tuple[str, ...]) -> list[str]:
-        names = self._read(lambda connection: dialect_of(connection).distinct(connection, column, condition, values))
+        names = self._read(lambda driver: dialect_of(driver).distinct(driver, column, condition, values))
         return list(map(_unescape, names))
 
     def _by_trigger(self, query: str, triggers: Collection[str]) -> dict[str, Any]:
         """Return the value of a query for each member of `triggers` for which it finds a row."""
-        rows = self._read(lambda connection: dialect_of(connection).by_trigger(connection, _escape(self._namespace), query))
+        rows = self._read(lambda driver: dialect_of(driver).by_trigger(driver, _escape(self._namespace), query))
         return {trigger: value for name, value in rows if value is not None and (trigger := _unescape(name)) in triggers}
 
     def _query(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
-        return self._read(lambda connection: _run_indexed(connection, statement, values).rows)
+        return self._read(lambda driver: _run_indexed(driver, statement, values).rows)
 
-    def _read(self, read: Callable[[Any], Sequence[Any]]) -> Sequence[Any]:
+    def _read(self, read: Callable[[Driver], Sequence[Any]]) -> Sequence[Any]:
         if not self._exists():
             return ()
-        with self._reading() as connection:
-            dialect_of(connection).prefer_indexes(connection)
-            return read(connection)
+        with self._reading() as driver:
+            dialect_of(driver).prefer_indexes(driver)
+            return read(driver)
 
 
-def _run_indexed(connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
-    return dialect_of(connection).run_indexed(connection, statement, values, index)
+def _run_indexed(driver: Driver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+    return dialect_of(driver).run_indexed(driver, statement, values, index)
 
 
-def _create(connection: Any) -> None:
-    if tables.missing(connection, TABLES):
-        tables.create(connection, dialect_of(connection).outbox_schema())
+def _create(driver: Driver) -> None:
+    if tables.missing(driver, TABLES):
+        tables.create(driver, dialect_of(driver).outbox_schema())
 
 
 def _split_for_inserts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]:
@@ -335,14 +341,6 @@ def _split_for_inserts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]
         part.append(message)
     if part:
         yield part
-
-
-def _lock(connection: Any, key: Sequence[str]) -> None:
-    """Lock an outbox queue until the transaction ends.
-
-    Without the lock, a message could be held back behind a refused message that another transaction has just resolved.
-    """
-    dialect_of(connection).lock_queue(connection, key)
 
 
 def _within_batch_bytes(rows: Sequence[Any]) -> Sequence[Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
+from operator import attrgetter
 from typing import Any
 
 from jmsclient.history import positions
@@ -19,34 +20,15 @@ COUNTED_STATE = f"CASE WHEN source = '{positions.SOURCE}' THEN '{positions.SOURC
 """The name under which `statistics` counts a row."""
 Key = tuple[str, str, str, str]
 """The primary key of an entry: namespace, trigger, source and id."""
+FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of COLUMNS
+_BEFORE = FIELDS.index("before")
+_field_values: Callable[[StoredEntry], tuple[Any, ...]] = attrgetter("state.value", *FIELDS[1:])
 
 
 def to_row(stored: StoredEntry) -> tuple[Any, ...]:
     """Return the values of an entry's row, in the order of `COLUMNS`."""
-    return (
-        stored.state.value,
-        stored.token,
-        stored.fencing_token,
-        stored.lease_until,
-        stored.attempt,
-        stored.started_at,
-        stored.updated_at,
-        stored.expires_at,
-        None if stored.before is None else _to_json(stored.before),
-        stored.by,
-        stored.outcome,
-        stored.reason,
-        stored.owner,
-        stored.body_hash,
-        stored.copies,
-        stored.version,
-        stored.decision,
-        stored.decided_by,
-        stored.decided_at,
-    )
-
-
-FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of COLUMNS
+    row = _field_values(stored)
+    return row if stored.before is None else (*row[:_BEFORE], _to_json(stored.before), *row[_BEFORE + 1 :])
 
 
 def from_row(row: Sequence[Any]) -> StoredEntry:

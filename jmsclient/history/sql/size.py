@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from jmsclient.history.size import RATE_WINDOW, HistorySize, rate_window
 from jmsclient.history.sql.dialect import dialect_of
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.drivers import Driver
 
 MIN_ROWS = 1000
 """A smaller table consists mostly of empty space, so its projection uses TYPICAL_ROW_BYTES."""
@@ -17,12 +15,12 @@ _IDS = f"SELECT count(*), min(CASE WHEN state = 'completed' THEN updated_at END)
 _RECENT = f"SELECT count(*), sum(expires_at - updated_at) {_LIVE} AND state = 'completed' AND updated_at > ?"
 
 
-def measure_size(connection: Any, table: str, namespace: str, now: float) -> HistorySize:
+def measure_size(driver: Driver, table: str, namespace: str, now: float) -> HistorySize:
     """Return the namespace's share of the table and its indexes. `now` is the store's time."""
-    ((rows,),) = run(connection, f"SELECT count(*) FROM {table}").rows  # noqa: S608  # the name is a constant
-    ((ids, oldest),) = run(connection, _IDS.format(table=table), (namespace, now)).rows
-    ((recent, recent_ttl),) = run(connection, _RECENT.format(table=table), (namespace, now, now - RATE_WINDOW)).rows
-    row_bytes = dialect_of(connection).table_bytes(connection, table) / max(rows, 1)
+    ((rows,),) = driver.execute(f"SELECT count(*) FROM {table}").rows  # noqa: S608  # the name is a constant
+    ((ids, oldest),) = driver.execute(_IDS.format(table=table), (namespace, now)).rows
+    ((recent, recent_ttl),) = driver.execute(_RECENT.format(table=table), (namespace, now, now - RATE_WINDOW)).rows
+    row_bytes = dialect_of(driver).table_bytes(driver, table) / max(rows, 1)
     window = rate_window(0.0 if oldest is None else now - oldest)
     return HistorySize(
         ids=ids,

@@ -59,12 +59,11 @@ def connect_error(error: Exception) -> HistoryUnavailableError:
 def reset_session(connection: Any, watchdog: Watchdog, limit: float) -> bool:
     """Undo what a transaction has changed in a connection's session. If that fails, disconnect it and return False."""
     driver = driver_of(connection)
-    dialect = dialect_of(driver)
-    if not dialect.needs_reset(driver):
+    if (statement := dialect_of(driver).take_reset(driver)) is None:
         return True
     try:
         with watchdog.limit(driver, limit), history_errors(driver):
-            dialect.reset(driver)
+            driver.execute(statement)
     except HistoryUnavailableError:
         driver.disconnect()
         return False

@@ -37,7 +37,7 @@ from jmsclient.history.size import HistorySize
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialect import dialect_of
-from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, Driver, atomic, driver_of, history_errors, run
+from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, Driver, atomic, driver_of, history_errors
 from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.handler_runs import HandlerRuns, SqlTransaction, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
@@ -115,10 +115,6 @@ class SqlHistory(DocumentHistory):
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
-        self._may_be_unshared = False
-        """Whether the database is in memory and may be private to one connection, because no second connection has seen its tables
-        yet.
-        """
         self._may_lack_notices = create
         self._runs = HandlerRuns(namespace, self._watchdog, self._time_limit, reading=self._reading, batch=self._batch)
         self._has_server = False
@@ -143,12 +139,12 @@ class SqlHistory(DocumentHistory):
         directly = not (flush or self._last_exchange_failed)
 
         def apply() -> list[Reply]:
-            with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as connection:
-                if directly and (replies := self._claim_and_commit(connection, cast("Sequence[Claim]", commands))) is not None:
+            with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as driver:
+                if directly and (replies := self._claim_and_commit(driver, cast("Sequence[Claim]", commands))) is not None:
                     return replies
-                preamble = dialect_of(connection).limit_transaction(connection, self._timeout, flush=flush)
-                since_loss = self._failover.since_loss(connection, commands, preamble)
-                return self._batch(connection).exchange(commands, preamble, since_loss)
+                preamble = dialect_of(driver).limit_transaction(driver, self._timeout, flush=flush)
+                since_loss = self._failover.since_loss(driver, commands, preamble)
+                return self._batch(driver).exchange(commands, preamble, since_loss)
 
         try:
             with self._connection_slot():
@@ -169,8 +165,8 @@ class SqlHistory(DocumentHistory):
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         keys = [(self.namespace, trigger, source, id_) for id_, source in ids]
-        with self._reading() as connection:
-            return self._batch(connection).lookup(keys)
+        with self._reading() as driver:
+            return self._batch(driver).lookup(keys)
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         return self._read_parked(statements.UNDECIDED, trigger, NO_ROW_LIMIT)
@@ -187,31 +183,28 @@ class SqlHistory(DocumentHistory):
     def purge_expired(self) -> int:
         removed = 0
         while True:
-            with self._writing() as connection:
-                now = self._store_clock.now(connection)
-                swept = dialect_of(connection).purge(connection, now, SWEEP_BATCH_SIZE)
+            with self._writing() as driver:
+                now = self._store_clock.now(driver)
+                swept = dialect_of(driver).purge(driver, now, SWEEP_BATCH_SIZE)
             removed += swept
             if swept < SWEEP_BATCH_SIZE:
                 return removed
 
     def namespaces(self) -> dict[str, set[str]]:
-        with self._reading() as connection:
-            now = self._store_clock.now(connection)
-            encoded = list_namespaces("jmsclient_entries", now, lambda sql, values: run(connection, sql, values).rows)
-            return {
-                tables.decode_key_part(connection, namespace): {tables.decode_key_part(connection, trigger) for trigger in triggers}
-                for namespace, triggers in encoded.items()
-            }
+        with self._reading() as driver:
+            now, decode = self._store_clock.now(driver), dialect_of(driver).decode_key_part
+            encoded = list_namespaces("jmsclient_entries", now, lambda sql, values: driver.execute(sql, values).rows)
+            return {decode(namespace): set(map(decode, triggers)) for namespace, triggers in encoded.items()}
 
     def statistics(self) -> dict[str, int]:
-        with self._reading() as connection:
-            (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
-            return dict(map(tuple, run(connection, statements.STATES, (namespace, self._store_clock.now(connection))).rows))
+        with self._reading() as driver:
+            [namespace] = dialect_of(driver).encode_key([self.namespace])
+            return dict(map(tuple, driver.execute(statements.STATES, (namespace, self._store_clock.now(driver))).rows))
 
     def size(self) -> HistorySize:
-        with self._reading() as connection:
-            (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
-            return measure_size(connection, "jmsclient_entries", namespace, self._store_clock.now(connection))
+        with self._reading() as driver:
+            [namespace] = dialect_of(driver).encode_key([self.namespace])
+            return measure_size(driver, "jmsclient_entries", namespace, self._store_clock.now(driver))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         self.prepare()
@@ -221,8 +214,8 @@ class SqlHistory(DocumentHistory):
         return self._failover.lost_at
 
     def has_single_writer(self) -> bool:
-        with self._limited_transaction(writes=False) as connection:
-            return not dialect_of(connection).has_server
+        with self._limited_transaction(writes=False) as driver:
+            return not dialect_of(driver).has_server
 
     def close(self) -> None:
         self._closed = True
@@ -286,8 +279,8 @@ class SqlHistory(DocumentHistory):
         driver = driver_of(connection)
         try:
             if completions:
-                with history_errors(connection):
-                    self._create_tables_in(connection)
+                with history_errors(driver):
+                    self._create_tables_in(driver)
             with self._runs.prepare(driver, completions, caller_commits=True):
                 yield SqlTransaction(driver)
         finally:
@@ -345,39 +338,39 @@ class SqlHistory(DocumentHistory):
         completion = Complete(
             trigger=trigger, id=stored_id(id), source=source, token=token, outcome=outcome, history_ttl=history_ttl
         )
-        with atomic(connection):
-            self._create_tables_in(connection)
-            self._batch(connection).complete([completion], ())
+        with atomic(driver := driver_of(connection)):
+            self._create_tables_in(driver)
+            self._batch(driver).complete([completion], ())
 
-    def _create_tables_in(self, connection: Any) -> None:
+    def _create_tables_in(self, driver: Driver) -> None:
         """Create missing tables in the caller's transaction, because this may be the first use of the history."""
         if self._prepared:
             return
-        if not dialect_of(connection).has_transactional_ddl:
+        if not dialect_of(driver).has_transactional_ddl:
             self.prepare()  # a query here would start a snapshot, which cannot read the tables that are created later
-        elif self._create and tables.missing(connection):
-            tables.create(connection)
+        elif self._create and tables.missing(driver):
+            tables.create(driver)
 
     # -- internals ----------------------------------------------------------------------------------------------------
 
-    def _batch(self, connection: Any) -> EntryBatch:
-        return EntryBatch(connection, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot)
+    def _batch(self, driver: Driver) -> EntryBatch:
+        return EntryBatch(driver, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot)
 
-    def _claim_and_commit(self, connection: Driver, claims: Sequence[Claim]) -> list[Reply] | None:
+    def _claim_and_commit(self, driver: Driver, claims: Sequence[Claim]) -> list[Reply] | None:
         """Claim new ids in one round trip. Return None if the claims have to be applied in the usual way."""
-        if not connection.may_commit or not all(claim.undeterred and not claim.decided for claim in claims):
+        if not driver.may_commit or not all(claim.undeterred and not claim.decided for claim in claims):
             return None
-        replies = dialect_of(connection).claim_and_commit(connection, self.namespace, claims, self._store_clock, self._timeout)
+        replies = dialect_of(driver).claim_and_commit(driver, self.namespace, claims, self._store_clock, self._timeout)
         if replies is not None:
-            connection.is_committed = True
-            since_loss = self._failover.since_loss(connection, claims, ())
+            driver.is_committed = True
+            since_loss = self._failover.since_loss(driver, claims, ())
             for claim, reply in zip(claims, replies, strict=True):
                 reply.cautious = since_loss < claim.history_ttl
         return replies
 
     def _may_update_entries(self) -> bool:
-        with suppress(HistoryUnavailableError), self._writing() as connection:
-            run(connection, "UPDATE jmsclient_entries SET state = state WHERE false")
+        with suppress(HistoryUnavailableError), self._writing() as driver:
+            driver.execute("UPDATE jmsclient_entries SET state = state WHERE false")
             return True
         return False
 
@@ -389,37 +382,32 @@ class SqlHistory(DocumentHistory):
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
     def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
-        with self._reading() as connection:
-            now = self._store_clock.now(connection)
-            namespace, name, *_ = tables.encode_key(connection, (self.namespace, trigger or "", "", ""))
-            rows = run(connection, query, (namespace, name, name, now, limit)).rows
-            decoded = [[tables.decode_key_part(connection, text) for text in row[:3]] + list(row[3:]) for row in rows]
-        return [parked_from_row(row, now) for row in decoded]
+        with self._reading() as driver:
+            now, dialect = self._store_clock.now(driver), dialect_of(driver)
+            namespace, name = dialect.encode_key([self.namespace, trigger or ""])
+            rows = driver.execute(query, (namespace, name, name, now, limit)).rows
+        return [parked_from_row([*map(dialect.decode_key_part, row[:3]), *row[3:]], now) for row in rows]
 
-    @contextmanager
-    def _writing(self) -> Iterator[Any]:
+    def _writing(self) -> AbstractContextManager[Driver]:
         """Lend a connection in a write transaction, with the operation timeout."""
         self.prepare()
-        with self._limited_transaction(writes=True) as connection:
-            yield connection
+        return self._limited_transaction(writes=True)
 
-    @contextmanager
-    def _reading(self) -> Iterator[Any]:
+    def _reading(self) -> AbstractContextManager[Driver]:
         """Lend a connection in a read-only transaction. On SQLite, it does not wait for writers."""
         self.prepare()
-        with self._limited_transaction(writes=False) as connection:
-            yield connection
+        return self._limited_transaction(writes=False)
 
-    def _notice_transaction(self, *, writes: bool) -> AbstractContextManager[Any]:
+    def _notice_transaction(self, *, writes: bool) -> AbstractContextManager[Driver]:
         """Return a transaction for notices, after creating their table if an older release did not create it.
 
         The table is created here and not in `prepare`, so that a user who may not create tables loses only the heartbeat.
         """
         self.prepare()
         if self._may_lack_notices:
-            with self._limited_transaction(writes=True) as connection:
-                if tables.missing(connection, [notices.TABLE]):
-                    tables.create(connection, dialect_of(connection).history_schema()[-1:])
+            with self._limited_transaction(writes=True) as driver:
+                if tables.missing(driver, [notices.TABLE]):
+                    tables.create(driver, dialect_of(driver).history_schema()[-1:])
             self._may_lack_notices = False
         return self._limited_transaction(writes=writes)
 
@@ -434,20 +422,19 @@ class SqlHistory(DocumentHistory):
         """
         if self._prepared:
             return
-        with self._limited_transaction(writes=True) as connection:
-            dialect = dialect_of(connection)
-            dialect.check(connection)
-            if self._create and tables.missing(connection):
-                tables.create(connection)
+        with self._limited_transaction(writes=True) as driver:
+            dialect = dialect_of(driver)
+            dialect.check(driver)
+            if self._create and tables.missing(driver):
+                tables.create(driver)
             if self._create and not dialect.has_transactional_ddl:  # a handler's transaction could not create these tables
-                self.outbox.try_create(connection)
+                self.outbox.try_create(driver)
             self._has_server = self._failover.enabled = dialect.has_server
             self._dead_transaction_check_at = 0.0 if dialect.has_server else math.inf
-            self._may_be_unshared = tables.is_in_memory(connection)
-            self._store_clock.now(connection)
-        if self._may_be_unshared and not self._is_shared_between_threads():
+            may_be_unshared = dialect.is_in_memory(driver)
+            self._store_clock.now(driver)
+        if may_be_unshared and not self._is_shared_between_threads():
             raise ConfigurationError(SEPARATE_DATABASES_TEXT)
-        self._may_be_unshared = False
         self._prepared = True
 
     def _is_shared_between_threads(self) -> bool:
@@ -458,28 +445,28 @@ class SqlHistory(DocumentHistory):
         future: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
 
         def tables_exist() -> bool:
-            with self._limited_transaction(writes=False) as connection:
-                return not tables.missing(connection)
+            with self._limited_transaction(writes=False) as driver:
+                return not tables.missing(driver)
 
         call_on_daemon("jmsclient-history-look", tables_exist, future.set_result, future.fail).join()
         return future.wait(None)
 
     @contextmanager
-    def _limited_transaction(self, *, writes: bool) -> Iterator[Any]:
-        with self._connection_slot(), self._connection(self._time_limit, writes=writes) as connection:
-            tables.set_timeouts(connection, self._timeout)
-            yield connection
+    def _limited_transaction(self, *, writes: bool) -> Iterator[Driver]:
+        with self._connection_slot(), self._connection(self._time_limit, writes=writes) as driver:
+            tables.set_timeouts(driver, self._timeout)
+            yield driver
 
     @contextmanager
-    def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
+    def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Driver]:
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         try:
-            with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
+            with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as driver:
                 if writes and self._has_server and (disconnected_at := self._disconnected_at) is not None:
-                    dialect_of(connection).check_commits(connection, monotonic() - disconnected_at, self._timeout)
+                    dialect_of(driver).check_commits(driver, monotonic() - disconnected_at, self._timeout)
                     if self._disconnected_at == disconnected_at:
                         self._disconnected_at = None
-                yield connection
+                yield driver
         except DatabaseDisconnectedError:
             self._disconnected_at = monotonic()
             raise

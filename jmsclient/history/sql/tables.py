@@ -1,3 +1,4 @@
+# ruff: noqa: S608  statements are built from constants
 """Creates the tables of `SqlHistory`, and provides its time.
 
 A database server has its own clock; SQLite uses the boot clock plus a stored offset (TR-43).
@@ -10,7 +11,7 @@ from typing import Any
 
 from jmsclient.history.entries import Renew
 from jmsclient.history.sql.dialect import dialect_named, dialect_of
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.drivers import Driver, driver_of, run
 from jmsclient.history.sql.rows import Key
 from jmsclient.system.boot_clock import BootClock
 
@@ -34,20 +35,20 @@ def schema(dialect: str) -> list[str]:
 
 def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
     """Return whether any of the named tables or indexes is missing. This takes no locks."""
-    return dialect_of(connection).missing(connection, names)
+    return dialect_of(connection).missing(driver_of(connection), names)
 
 
 def create(connection: Any, statements: Sequence[str] = ()) -> None:
     """Run the given CREATE statements, or by default create all missing tables. Processes may call this concurrently."""
     dialect = dialect_of(connection)
-    dialect.lock_schema(connection)
+    dialect.lock_schema(driver_of(connection))
     for statement in statements or dialect.history_schema():
         run(connection, statement)
 
 
 def is_in_memory(connection: Any) -> bool:
     """Return whether this is an in-memory database, which other connections may not share."""
-    return dialect_of(connection).is_in_memory(connection)
+    return dialect_of(connection).is_in_memory(driver_of(connection))
 
 
 class StoreClock:
@@ -65,28 +66,31 @@ class StoreClock:
         return 0.0
 
     def now(self, connection: Any) -> float:
-        if (dialect := dialect_of(connection)).has_server:
-            return dialect.server_time(connection)
+        if (driver := driver_of(connection)).has_server:
+            return dialect_of(driver).server_time(driver)
         if self._offset is None:
-            self._offset = self._load_offset(connection)
+            self._offset = load_clock_offset(driver, self._clock, "jmsclient_clock", "jmsclient_entries")
         return self._clock.now() + self._offset
 
-    def _load_offset(self, connection: Any) -> float:
-        rows = run(connection, "SELECT boot_id, clock_offset FROM jmsclient_clock").rows
-        if rows and rows[0][0] == self._clock.boot_id:
-            return float(rows[0][1])
-        last_updated_at = run(connection, "SELECT max(updated_at) FROM jmsclient_entries").rows[0][0] or 0.0
-        now = max(float(last_updated_at), self._clock.wall())
-        run(connection, "DELETE FROM jmsclient_clock")
-        run(connection, "INSERT INTO jmsclient_clock VALUES (?, ?)", (self._clock.boot_id, now - self._clock.now()))
-        # The machine has rebooted, so all lease holders are dead.
-        run(connection, "UPDATE jmsclient_entries SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
-        return now - self._clock.now()
+
+def load_clock_offset(driver: Driver, clock: BootClock, offset_table: str, entries_table: str) -> float:
+    """Return the offset from the boot clock to the store's time. After a reboot, store a new one. This needs the write lock."""
+    rows = driver.execute(f"SELECT boot_id, clock_offset FROM {offset_table}").rows
+    if rows and rows[0][0] == clock.boot_id:
+        return float(rows[0][1])
+    last_updated_at = driver.execute(f"SELECT max(updated_at) FROM {entries_table}").rows[0][0] or 0.0
+    now = max(float(last_updated_at), clock.wall())
+    offset = now - clock.now()
+    driver.execute(f"DELETE FROM {offset_table}")
+    driver.execute(f"INSERT INTO {offset_table} VALUES (?, ?)", (clock.boot_id, offset))
+    # The machine has rebooted, so all lease holders are dead.
+    driver.execute(f"UPDATE {entries_table} SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
+    return offset
 
 
 def uses_snapshot(connection: Any) -> bool:
     """Return whether the open transaction fails if it writes a row that changed after its first query."""
-    return dialect_of(connection).uses_snapshot(connection)
+    return dialect_of(connection).uses_snapshot(driver_of(connection))
 
 
 def renewal_key(key: Key) -> Key:
@@ -100,7 +104,7 @@ def set_timeouts(connection: Any, seconds: float) -> None:
 
     This also sets READ COMMITTED, so that the transaction sees the writes of a lock holder after it has waited for the lock.
     """
-    for statement in dialect_of(connection).limit_transaction(connection, seconds):
+    for statement in dialect_of(connection).limit_transaction(driver_of(connection), seconds):
         run(connection, statement)
 
 
@@ -110,7 +114,7 @@ def lock_entries(connection: Any, keys: Iterable[Key]) -> None:
     for namespace, trigger, source, id_ in keys:
         by_namespace.setdefault(namespace, []).append(Renew(trigger=trigger, source=source, id=id_, token=""))
     for namespace, commands in by_namespace.items():
-        dialect_of(connection).lock(connection, namespace, commands, ())
+        dialect_of(connection).lock(driver_of(connection), namespace, commands, ())
 
 
 def encode_key(connection: Any, key: Sequence[str]) -> Key:

@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.history.failures import DatabaseDisconnectedError
-from jmsclient.history.sql.drivers import driver_of
+from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.system.fork import forks
 
 TICK = 0.5
@@ -52,9 +52,8 @@ class Watchdog:
         with self._lock:  # wait until the action has ended
             return False
 
-    def limit(self, connection: Any, seconds: float) -> AbstractContextManager[None]:
+    def limit(self, driver: Driver, seconds: float) -> AbstractContextManager[None]:
         """Return a context manager that disconnects a connection to a server if its block takes longer than `seconds`."""
-        driver = driver_of(connection)
         return _TimeLimit(self, lambda: driver, seconds) if driver.has_server else nullcontext()
 
     def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:

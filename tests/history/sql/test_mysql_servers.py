@@ -18,8 +18,8 @@ from jmsclient.history import Claim, HistoryTransaction, open_history
 from jmsclient.history.commands import Park
 from jmsclient.history.sql import failover
 from jmsclient.history.sql.drivers import run
-from jmsclient.history.sql.mysql import dialect
 from jmsclient.history.sql.mysql import url as urls
+from jmsclient.history.sql.mysql.driver import MysqlDriver
 from jmsclient.testing import ScriptedBackend
 from tests.support.recorded import named
 from tests.support.servers.mariadb import MariadbServer, execute, mariadb_program, new_database
@@ -71,11 +71,13 @@ def test_server_setting_stops_neither_the_history_nor_the_relay(url, events, set
     book_orders(f"{url}?init_command={quote(f'SET {setting}')}", events)
 
 
-def test_relay_works_on_a_server_without_json_table(url, events, monkeypatch):
-    def run_on_old_server(connection, statement, values=()):
-        return run(connection, statement.replace("JSON_TABLE", "UNKNOWN_TABLE"), values)
+def rewrite_statements(monkeypatch, old, new):
+    original = MysqlDriver.execute
+    monkeypatch.setattr(MysqlDriver, "execute", lambda self, text, values=(): original(self, text.replace(old, new), values))
 
-    monkeypatch.setattr(dialect, "run", run_on_old_server)
+
+def test_relay_works_on_a_server_without_json_table(url, events, monkeypatch):
+    rewrite_statements(monkeypatch, "JSON_TABLE", "UNKNOWN_TABLE")
     book_orders(url, events)
 
 
@@ -83,10 +85,7 @@ def test_relay_works_on_a_server_without_json_table(url, events, monkeypatch):
     ("version", "advice"), [("5.6.51-log", "MySQL 5.6.* to 5.7"), ("10.1.48-MariaDB", "MariaDB 10.1.* to 10.2")]
 )
 def test_server_that_is_too_old_is_refused_by_name(url, monkeypatch, version, advice):
-    def run_on_old_server(connection, statement, values=()):
-        return run(connection, statement.replace("VERSION()", repr(version)), values)
-
-    monkeypatch.setattr(dialect, "run", run_on_old_server)
+    rewrite_statements(monkeypatch, "VERSION()", repr(version))
     with open_history(url) as history, pytest.raises(HistorySetupError, match=advice):
         history.claim(ORDERS, "1")
     assert execute(url, "SHOW TABLES") == []

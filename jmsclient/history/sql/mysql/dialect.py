@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from jmsclient.errors import HistorySetupError
 from jmsclient.events import emit
@@ -27,13 +27,10 @@ from jmsclient.history.sql.drivers import (
     SET_SAVEPOINT,
     TIMEOUT_MARGIN,
     Result,
-    driver_of,
-    errors_of,
-    raw_connection,
-    run,
 )
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
-from jmsclient.history.sql.mysql import driver, tables
+from jmsclient.history.sql.mysql import tables
+from jmsclient.history.sql.mysql.driver import MysqlDriver, advice_for, check_size, render
 from jmsclient.history.sql.mysql.monitor import LOCK_NAME, MysqlMonitor, holders, terminate
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORDER_INDEX
@@ -72,7 +69,7 @@ _READ_MARK = f"""SELECT @@timestamp, clock_offset, boot_id, CONCAT_WS('/', @@ser
 _WITHOUT_TRANSACTIONS = f"""SELECT table_name, engine {_TABLES}
     AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO') ORDER BY 1"""
 _UNDO = "_jmsclient_undo"
-"""The attribute of a driver connection that holds the assignments with which `reset` restores its session, by variable."""
+"""The attribute of a driver connection that holds the assignments that restore its session, by variable."""
 _MAX_LISTED_TABLES = 5
 _SYNTAX_ERROR, _DUPLICATE_KEY, _IN_TRANSACTION, _SIGNALLED = 1064, 1062, 1568, 1644
 _OLDEST_VERSIONS = {"MySQL": (5, 7), "MariaDB": (10, 2)}
@@ -86,10 +83,9 @@ _PLAIN_SESSION: dict[str, int | str] = {
 """The settings that the history's own transactions need, whatever the server's defaults."""
 
 
-class MysqlDialect(Dialect):
+class MysqlDialect(Dialect[MysqlDriver]):
     """The dialect of MySQL and MariaDB."""
 
-    name = "mysql"
     has_transactional_ddl = False
     writer = replace(
         statements.WRITER,
@@ -106,21 +102,21 @@ class MysqlDialect(Dialect):
     def outbox_schema(self) -> list[str]:
         return list(tables.OUTBOX)
 
-    def table_bytes(self, connection: Any, table: str) -> int:
-        return int(_table_status(connection, table, "data_length + index_length"))
+    def table_bytes(self, driver: MysqlDriver, table: str) -> int:
+        return int(_table_status(driver, table, "data_length + index_length"))
 
-    def missing(self, connection: Any, names: Sequence[str]) -> bool:
-        existing = {name for (name,) in run(connection, f"SELECT table_name {_TABLES}").rows}
+    def missing(self, driver: MysqlDriver, names: Sequence[str]) -> bool:
+        existing = {name for (name,) in driver.execute(f"SELECT table_name {_TABLES}").rows}
         return any(tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
 
-    def check(self, connection: Any) -> None:
-        [(version,)] = run(connection, "SELECT VERSION()").rows
+    def check(self, driver: MysqlDriver) -> None:
+        [(version,)] = driver.execute("SELECT VERSION()").rows
         product = "MariaDB" if "MariaDB" in version else "MySQL"
         if tuple(map(int, re.findall(r"\d+", version)[:2])) < (oldest := _OLDEST_VERSIONS[product]):
             raise HistorySetupError(
                 f"the history's database is {product} {version}; upgrade it to {oldest[0]}.{oldest[1]} or later"
             )
-        engines = dict(run(connection, _WITHOUT_TRANSACTIONS).rows)
+        engines = dict(driver.execute(_WITHOUT_TRANSACTIONS).rows)
         for table, engine in engines.items():
             if table.startswith("jmsclient_"):
                 raise HistorySetupError(
@@ -135,129 +131,127 @@ class MysqlDialect(Dialect):
             )
             emit("history", "tables_without_transactions", text, level=logging.WARNING)
 
-    def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
+    def limit_transaction(self, driver: MysqlDriver, seconds: float, *, flush: bool = True) -> list[str]:
         limit, idle_limit = math.ceil(seconds), math.ceil(seconds + TIMEOUT_MARGIN)
         isolate = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
         try:
-            run(connection, isolate)
-        except errors_of(connection) as error:
+            driver.execute(isolate)
+        except driver.errors as error:
             if mysql_error_number(error) != _IN_TRANSACTION:
                 raise
             # With completion_type=CHAIN, the end of a handler's or the application's transaction has begun an empty one.
-            _run_after(connection, ["ROLLBACK AND NO CHAIN"], isolate)
+            _run_after(driver, ["ROLLBACK AND NO CHAIN"], isolate)
         limits = {"innodb_lock_wait_timeout": limit, "lock_wait_timeout": limit, "wait_timeout": idle_limit}
-        return [_set_until_reset(connection, **limits, **_PLAIN_SESSION)]
+        return [_set_until_reset(driver, **limits, **_PLAIN_SESSION)]
 
-    def begin_handler(self, connection: Any, label: str) -> bool:
-        _undo_of(connection)["label"] = _RELEASE_LABEL
+    def begin_handler(self, driver: MysqlDriver, label: str) -> bool:
+        _undo_of(driver)["label"] = _RELEASE_LABEL
         # The connection of an earlier run holds the lock for a moment after it was terminated.
         take_label = f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)"
-        if _has_blocks(connection):
-            run(connection, _block(take_label, SET_SAVEPOINT), (label,))
+        if driver.has_blocks:
+            driver.execute(_block(take_label, SET_SAVEPOINT), (label,))
         else:
-            run(connection, take_label, (label,))
-            run(connection, SET_SAVEPOINT)
+            driver.execute(take_label, (label,))
+            driver.execute(SET_SAVEPOINT)
         return True  # MariaDB's `innodb_snapshot_isolation` may be on, and asking costs more than assuming it
 
-    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
-        return [RELEASE_SAVEPOINT, *([_set_until_reset(connection, wait_timeout=math.ceil(commit_within))] if resets else [])]
+    def end_handler(self, driver: MysqlDriver, commit_within: float, *, resets: bool) -> list[str]:
+        return [RELEASE_SAVEPOINT, *([_set_until_reset(driver, wait_timeout=math.ceil(commit_within))] if resets else [])]
 
-    def needs_reset(self, connection: Any) -> bool:
-        return _UNDO in vars(raw_connection(connection))
+    def take_reset(self, driver: MysqlDriver) -> str | None:
+        undo = vars(driver.raw).pop(_UNDO, None)
+        return f"SET {', '.join(undo.values())}" if undo else None
 
-    def reset(self, connection: Any) -> None:
-        run(connection, f"SET {', '.join(vars(raw_connection(connection)).pop(_UNDO).values())}")
+    def monitor(self, driver: MysqlDriver, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        return MysqlMonitor(driver, label, context)
 
-    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return MysqlMonitor(connection, label, context)
+    def terminate(self, driver: MysqlDriver, labels: list[str]) -> None:
+        terminate(driver, labels)
 
-    def terminate(self, connection: Any, labels: list[str]) -> None:
-        terminate(connection, labels)
-
-    def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
+    def dead_blockers(self, driver: MysqlDriver, expired: Callable[[], dict[str, Key]]) -> list[Key]:
         keys = expired()  # an ordinary user cannot see which transactions block others
-        return [keys[label] for label in holders(connection, list(keys))]
+        return [keys[label] for label in holders(driver, list(keys))]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
-        _run_after(connection, preamble, _CLAIM, _claim_values(key, claim, clock))
-        fencing_token = raw_connection(connection).insert_id()
+    def claim_new(self, driver: MysqlDriver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
+        _run_after(driver, preamble, _CLAIM, _claim_values(key, claim, clock))
+        fencing_token = driver.raw.insert_id()
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
+    def complete_own(self, driver: MysqlDriver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         # Without a preamble, the transaction is the application's and may stay open. If the entry were missing, the UPDATE would
         # keep its neighbours from being inserted for that long.
         if not preamble:
             return False
-        return _run_after(connection, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
+        return _run_after(driver, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: MysqlDriver, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
-        if not _has_blocks(connection) or len(claims) > _ROWS_PER_STATEMENT:
+        if not driver.has_blocks or len(claims) > _ROWS_PER_STATEMENT:
             return None
         rows = [_claim_values(key, claim, clock) for key, claim in _in_lock_order(namespace, claims)]
         limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
         insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
         try:
-            [(fencing_token,)] = run(connection, _block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
-        except errors_of(connection) as error:
+            [(fencing_token,)] = driver.execute(_block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
+        except driver.errors as error:
             if mysql_error_number(error) != _DUPLICATE_KEY:
                 raise
-            raw_connection(connection).rollback()
+            driver.raw.rollback()
             return None
         return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
-        if not _has_blocks(connection) or len(completions) > _ROWS_PER_STATEMENT:
+    def complete_and_commit(self, driver: MysqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+        if not driver.has_blocks or len(completions) > _ROWS_PER_STATEMENT:
             return False
         rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
         updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
         try:
-            run(connection, _block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
-        except errors_of(connection) as error:
+            driver.execute(_block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
+        except driver.errors as error:
             if mysql_error_number(error) != _SIGNALLED:
                 raise
             return False
-        del vars(raw_connection(connection))[_UNDO]  # the block has released the label, and nothing else has changed the session
+        del vars(driver.raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
         return True
 
-    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    def lock(self, driver: MysqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         # All writers lock in the same order, so that they do not deadlock.
         rows = sorted({(namespace, c.trigger, c.source, c.id, isinstance(c, Complete)) for c in commands})
         for part in _parts(rows):
-            _run_after(connection, preamble, _LOCK.format(_repeat(_EXPIRED_ROW, part)), _flatten(part))
+            _run_after(driver, preamble, _LOCK.format(_repeat(_EXPIRED_ROW, part)), _flatten(part))
             preamble = ()
 
-    def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
+    def read(self, driver: MysqlDriver, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         entries: dict[Key, StoredEntry] = {}
         for prefix, group in groupby(sorted(set(keys)), lambda key: key[:3]):
             for ids in _parts([key[3] for key in group]):
                 condition = f"namespace = ? AND trigger_id = ? AND source = ? AND id IN ({_repeat('?', ids)})"
                 select = f"SELECT id, {COLUMNS} FROM jmsclient_entries FORCE INDEX (PRIMARY) WHERE {condition}"
-                entries |= {(*prefix, row[0]): from_row(row[1:]) for row in run(connection, select, (*prefix, *ids)).rows}
+                entries |= {(*prefix, row[0]): from_row(row[1:]) for row in driver.execute(select, (*prefix, *ids)).rows}
         return entries
 
-    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+    def write(self, driver: MysqlDriver, writes: Sequence[Write]) -> None:
         for statement, group in groupby(writes, lambda write: write[0]):
             rows = [values for _, values in group]
             for part in _parts(rows, _ROWS_PER_STATEMENT if statement == self.writer.write else 1):
-                run(connection, statement.replace(_ENTRY_ROW, _repeat(_ENTRY_ROW, part)), _flatten(part))
+                driver.execute(statement.replace(_ENTRY_ROW, _repeat(_ENTRY_ROW, part)), _flatten(part))
 
-    def purge(self, connection: Any, now: float, limit: int) -> int:
+    def purge(self, driver: MysqlDriver, now: float, limit: int) -> int:
         select = (
             f"SELECT {_KEY_COLUMNS} FROM jmsclient_entries FORCE INDEX (jmsclient_entries_expire) WHERE expires_at <= ? LIMIT ?"
         )
-        if not (keys := sorted(run(connection, select, (now, limit)).rows)):
+        if not (keys := sorted(driver.execute(select, (now, limit)).rows)):
             return 0
         condition = " OR ".join(["namespace = ? AND trigger_id = ? AND source = ? AND id = ?"] * len(keys))
         delete = f"DELETE e FROM jmsclient_entries AS e FORCE INDEX (PRIMARY) WHERE ({condition}) AND expires_at <= ?"
-        return run(connection, delete, (*_flatten(keys), now)).count
+        return driver.execute(delete, (*_flatten(keys), now)).count
 
-    def server_time(self, connection: Any) -> float:
-        return float(run(connection, "SELECT @@timestamp").rows[0][0])
+    def server_time(self, driver: MysqlDriver) -> float:
+        return float(driver.execute("SELECT @@timestamp").rows[0][0])
 
-    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
-        [row] = _run_after(connection, preamble, _READ_MARK).rows
+    def read_mark(self, driver: MysqlDriver, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
+        [row] = _run_after(driver, preamble, _READ_MARK).rows
         now, number, mark_json, server_id, read_only, started_at, flush_mode, has_lazy_binlog, created_at = row
         # Recovery rolls back a commit that the binary log lacks. Only MariaDB's mode 3 flushes the commit itself.
         is_durable = flush_mode == 3 or (flush_mode == 1 and not has_lazy_binlog)
@@ -271,66 +265,63 @@ class MysqlDialect(Dialect):
             standbys=[],
         )
         mark = marks.parse_mark(number, mark_json)
-        if mark is not None and _was_only_rebuilt(connection, mark.server, server):
+        if mark is not None and _was_only_rebuilt(driver, mark.server, server):
             # The differing `table_file` has the mark written again, with the new creation time.
             mark = replace(mark, server=replace(mark.server, database=server.database, table_file=-1))
         return float(now), server, mark
 
-    def lock_marks(self, connection: Any) -> None:
-        run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, x'') ON DUPLICATE KEY UPDATE boot_id = x''")
+    def lock_marks(self, driver: MysqlDriver) -> None:
+        driver.execute("INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, x'') ON DUPLICATE KEY UPDATE boot_id = x''")
 
     def render(self, statement: str, values: Sequence[Any], query: Callable[[str], Sequence[Any]]) -> str | None:
-        driver.check_size(rendered := driver.render(statement, values), query)
+        check_size(rendered := render(statement, values), query)
         return rendered
 
-    advice_for = staticmethod(driver.advice_for)
+    advice_for = staticmethod(advice_for)
 
-    def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
-        run(connection, _LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
+    def lock_queue(self, driver: MysqlDriver, key: Sequence[str]) -> None:
+        driver.execute(_LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
 
-    def lease_queue(self, connection: Any, key: Sequence[str], owner: str, now: float, until: float) -> bool:
-        [(holder, held_until)] = run(connection, f"SELECT owner, lease_until FROM jmsclient_outbox_leases WHERE {_QUEUE}", key).rows
+    def lease_queue(self, driver: MysqlDriver, key: Sequence[str], owner: str, now: float, until: float) -> bool:
+        [(holder, held_until)] = driver.execute(f"SELECT owner, lease_until FROM jmsclient_outbox_leases WHERE {_QUEUE}", key).rows
         if holder != owner and held_until > now:
             return False
-        run(connection, f"UPDATE jmsclient_outbox_leases SET owner = ?, lease_until = ? WHERE {_QUEUE}", (owner, until, *key))
+        driver.execute(f"UPDATE jmsclient_outbox_leases SET owner = ?, lease_until = ? WHERE {_QUEUE}", (owner, until, *key))
         return True
 
-    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+    def run_indexed(self, driver: MysqlDriver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
         if statement.startswith("SELECT"):
-            return run(connection, statement.replace("jmsclient_outbox ", f"jmsclient_outbox FORCE INDEX ({index}) "), values)
+            return driver.execute(statement.replace("jmsclient_outbox ", f"jmsclient_outbox FORCE INDEX ({index}) "), values)
         # Read the ids first, because a write that scans an index waits for the uncommitted messages that it passes.
         action, _, condition = statement.partition(" WHERE ")
         action_values, condition_values = values[: action.count("?")], values[action.count("?") :]
-        rows = self.run_indexed(connection, f"SELECT id FROM jmsclient_outbox WHERE {condition}", condition_values, index).rows
+        rows = self.run_indexed(driver, f"SELECT id FROM jmsclient_outbox WHERE {condition}", condition_values, index).rows
         # The join looks up each id. For `id IN (…)`, MySQL may scan and lock the whole table while it is small.
         join = "{} AS ids STRAIGHT_JOIN jmsclient_outbox AS o FORCE INDEX (PRIMARY) ON o.id = ids.wanted"
         write, ids = action.replace("jmsclient_outbox", join).replace("DELETE", "DELETE o"), [row[0] for row in rows]
         try:
             if ids:
-                run(connection, write.format(f"JSON_TABLE('{ids}', '$[*]' COLUMNS (wanted BIGINT PATH '$'))"), action_values)
-        except errors_of(connection) as error:
+                driver.execute(write.format(f"JSON_TABLE('{ids}', '$[*]' COLUMNS (wanted BIGINT PATH '$'))"), action_values)
+        except driver.errors as error:
             if mysql_error_number(error) != _SYNTAX_ERROR:
                 raise
             for part in _parts(ids):  # a server without JSON_TABLE
-                run(
-                    connection,
-                    write.format(f"(SELECT {' UNION ALL SELECT '.join(f'{id_} AS wanted' for id_ in part)})"),
-                    action_values,
-                )
+                wanted = " UNION ALL ".join(f"SELECT {id_} AS wanted" for id_ in part)
+                driver.execute(write.format(f"({wanted})"), action_values)
         return Result((), len(ids))
 
-    def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
+    def distinct(self, driver: MysqlDriver, column: str, condition: str, values: Sequence[Any]) -> list[str]:
         # Seek once per value from here, because MySQL scans the index for a range that depends on an outer query.
         select = f"SELECT {column} FROM jmsclient_outbox WHERE {condition} AND {column} >= ? ORDER BY {column} LIMIT 1"
         names: list[str] = []
-        while rows := self.run_indexed(connection, select, (*values, names[-1] + "\0" if names else "")).rows:
+        while rows := self.run_indexed(driver, select, (*values, names[-1] + "\0" if names else "")).rows:
             names.append(rows[0][0])
         return names
 
-    def by_trigger(self, connection: Any, namespace: str, query: str) -> Sequence[Any]:
+    def by_trigger(self, driver: MysqlDriver, namespace: str, query: str) -> Sequence[Any]:
         select = query.format("namespace = ? AND trigger_id = ?")
-        triggers = self.distinct(connection, "trigger_id", "namespace = ?", (namespace,))
-        return [(name, row[0]) for name in triggers for row in self.run_indexed(connection, select, (namespace, name)).rows]
+        triggers = self.distinct(driver, "trigger_id", "namespace = ?", (namespace,))
+        return [(name, row[0]) for name in triggers for row in self.run_indexed(driver, select, (namespace, name)).rows]
 
     def key_condition(self, queue: Sequence[str], state: str, keys: Sequence[str]) -> Write:
         return f"{_QUEUE} AND state = ? AND order_key IN ({_repeat('?', keys)})", (*queue, state, *keys)
@@ -339,23 +330,19 @@ class MysqlDialect(Dialect):
 _RELEASE_LABEL = "@jmsclient_label = RELEASE_LOCK(@jmsclient_label)"
 
 
-def _table_status(connection: Any, table: str, expression: str) -> Any:
-    run(connection, "/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the status for a day
-    return run(connection, f"SELECT {expression} {_TABLES} AND table_name = ?", (table,)).rows[0][0]
+def _table_status(driver: MysqlDriver, table: str, expression: str) -> Any:
+    driver.execute("/*!80003 SET SESSION information_schema_stats_expiry = 0 */")  # MySQL caches the status for a day
+    return driver.execute(f"SELECT {expression} {_TABLES} AND table_name = ?", (table,)).rows[0][0]
 
 
-def _was_only_rebuilt(connection: Any, marked: marks.ServerState, server: marks.ServerState) -> bool:
+def _was_only_rebuilt(driver: MysqlDriver, marked: marks.ServerState, server: marks.ServerState) -> bool:
     """Return whether the table of marks has a new creation time because of OPTIMIZE or ALTER TABLE, and not of a restore.
 
     A restore inserts rows after it has created the table. The server remembers the time of that write until it restarts.
     """
     if marked.database == server.database or marked.started_at != server.started_at:
         return False
-    return bool(_table_status(connection, "jmsclient_clock", "update_time IS NULL OR update_time < create_time"))
-
-
-def _has_blocks(connection: Any) -> bool:
-    return cast("driver.MysqlDriver", driver_of(connection)).has_blocks
+    return bool(_table_status(driver, "jmsclient_clock", "update_time IS NULL OR update_time < create_time"))
 
 
 def _block(*parts: str) -> str:
@@ -378,7 +365,7 @@ def _completion_values(key: Key, completion: Complete, clock: StoreTime) -> tupl
     return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 
 
-def _set_until_reset(connection: Any, **settings: int | str) -> str:
+def _set_until_reset(driver: MysqlDriver, **settings: int | str) -> str:
     """Return a statement that changes session variables, and note how to restore them. MySQL has no SET LOCAL."""
     assignments = []
     for name, value in settings.items():
@@ -386,20 +373,20 @@ def _set_until_reset(connection: Any, **settings: int | str) -> str:
         original = (
             f"COALESCE({saved}, @@{name})" if isinstance(value, str) else f"CAST(COALESCE({saved}, @@{name} + 0) AS UNSIGNED)"
         )
-        _undo_of(connection)[name] = f"SESSION {name} = {original}, {saved} = NULL"
+        _undo_of(driver)[name] = f"SESSION {name} = {original}, {saved} = NULL"
         assignments.append(f"{saved} = {original}, SESSION {name} = {value}")
     return f"SET {', '.join(assignments)}"
 
 
-def _undo_of(connection: Any) -> dict[str, str]:
-    undo: dict[str, str] = vars(raw_connection(connection)).setdefault(_UNDO, {})
+def _undo_of(driver: MysqlDriver) -> dict[str, str]:
+    undo: dict[str, str] = vars(driver.raw).setdefault(_UNDO, {})
     return undo
 
 
-def _run_after(connection: Any, preamble: Sequence[str], statement: str, values: Sequence[Any] = ()) -> Result:
+def _run_after(driver: MysqlDriver, preamble: Sequence[str], statement: str, values: Sequence[Any] = ()) -> Result:
     for earlier in preamble:
-        run(connection, earlier)
-    return run(connection, statement, values)
+        driver.execute(earlier)
+    return driver.execute(statement, values)
 
 
 def _parts(items: Sequence[Any], size: int = _ROWS_PER_STATEMENT) -> list[Sequence[Any]]:

@@ -9,17 +9,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, cast
+from typing import cast
 
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql import statements
 from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, run
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT
 from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
 from jmsclient.history.sql.postgresql import monitor, upserts
-from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, postgresql_driver, run_script
+from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, PostgresqlDriver
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
@@ -46,10 +46,9 @@ _MAY_READ_BACKUP_LABEL = "SELECT has_function_privilege('pg_stat_file(text, bool
 _READ_BACKUP_TIME = "SELECT coalesce(date_part('epoch', (pg_stat_file('backup_label.old', true)).modification), 0)"
 
 
-class PostgresqlDialect(Dialect):
+class PostgresqlDialect(Dialect[PostgresqlDriver]):
     """The dialect of PostgreSQL."""
 
-    name = "postgresql"
     has_predicate_locks = True
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
 
@@ -66,26 +65,25 @@ class PostgresqlDialect(Dialect):
             self.key_index(),
         ]
 
-    def table_bytes(self, connection: Any, table: str) -> int:
-        return int(run(connection, "SELECT pg_total_relation_size(CAST(CAST(? AS text) AS regclass))", (table,)).rows[0][0])
+    def table_bytes(self, driver: PostgresqlDriver, table: str) -> int:
+        return int(driver.execute("SELECT pg_total_relation_size(CAST(CAST(? AS text) AS regclass))", (table,)).rows[0][0])
 
-    def missing(self, connection: Any, names: Sequence[str]) -> bool:
+    def missing(self, driver: PostgresqlDriver, names: Sequence[str]) -> bool:
         condition = " OR ".join(f"to_regclass('{name}') IS NULL" for name in names)
-        return bool(run(connection, f"SELECT {condition}").rows[0][0])
+        return bool(driver.execute(f"SELECT {condition}").rows[0][0])
 
-    def lock_schema(self, connection: Any) -> None:
-        run(connection, "SELECT pg_advisory_xact_lock(5064)")
+    def lock_schema(self, driver: PostgresqlDriver) -> None:
+        driver.execute("SELECT pg_advisory_xact_lock(5064)")
 
-    def check(self, connection: Any) -> None:
-        driver = postgresql_driver(connection)
+    def check(self, driver: PostgresqlDriver) -> None:
         driver.check_encoding()
         if (version := int(driver.execute("SHOW server_version_num").rows[0][0]) // 10000) < _OLDEST_VERSION:
             raise HistorySetupError(
                 f"the history's database: PostgreSQL {version} is too old; upgrade to {_OLDEST_VERSION} or later"
             )
 
-    def uses_snapshot(self, connection: Any) -> bool:
-        return run(connection, SHOW_ISOLATION).rows[0][0] in _SNAPSHOT_LEVELS
+    def uses_snapshot(self, driver: PostgresqlDriver) -> bool:
+        return driver.execute(SHOW_ISOLATION).rows[0][0] in _SNAPSHOT_LEVELS
 
     def encode_key(self, key: Sequence[str]) -> Sequence[str]:
         return tuple(map(escape, key))
@@ -93,80 +91,85 @@ class PostgresqlDialect(Dialect):
     def decode_key_part(self, text: str) -> str:
         return re.sub(r"\\(.)", lambda match: "\0" if match[1] == "0" else match[1], text) if "\\" in text else text
 
-    def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
+    def limit_transaction(self, driver: PostgresqlDriver, seconds: float, *, flush: bool = True) -> list[str]:
         return [timeout_statements(seconds)] if flush else [timeout_statements(seconds), NO_FLUSH]
 
-    def begin_handler(self, connection: Any, label: str) -> bool:
-        driver = postgresql_driver(connection)
+    def begin_handler(self, driver: PostgresqlDriver, label: str) -> bool:
         name = driver.application_name.encode("ascii", "replace").decode()[: 62 - len(label)]  # the setting has at most 63 bytes
         level = driver.begin_handler(["SET LOCAL application_name = ?", SET_SAVEPOINT], (f"{name} {label}".lstrip(),))
         return level in _SNAPSHOT_LEVELS
 
-    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+    def end_handler(self, driver: PostgresqlDriver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
-    def monitor(self, connection: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return monitor.PostgresqlMonitor(connection, label, context)
+    def monitor(self, driver: PostgresqlDriver, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        return monitor.PostgresqlMonitor(driver, label, context)
 
-    def terminate(self, connection: Any, labels: list[str]) -> None:
-        run(connection, monitor.TERMINATE, (labels,))
+    def terminate(self, driver: PostgresqlDriver, labels: list[str]) -> None:
+        driver.execute(monitor.TERMINATE, (labels,))
 
-    def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
-        labels = {label for (label,) in run(connection, monitor.SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
+    def dead_blockers(self, driver: PostgresqlDriver, expired: Callable[[], dict[str, Key]]) -> list[Key]:
+        labels = {label for (label,) in driver.execute(monitor.SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
         return [key for label, key in expired().items() if label in labels] if labels else []
 
-    def check_commits(self, connection: Any, age: float, timeout: float) -> None:
+    def check_commits(self, driver: PostgresqlDriver, age: float, timeout: float) -> None:
         # A commit that waits for a standby keeps its server process after the client has disconnected, so further writes would use
         # up the server's connections. Terminating the process is no remedy, because that makes the commit visible unreplicated.
-        if run_script(connection, [timeout_statements(timeout), monitor.SELECT_WAITING_FOR_STANDBY], (age,)):
+        if driver.script([timeout_statements(timeout), monitor.SELECT_WAITING_FOR_STANDBY], (age,)).rows:
             raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(
+        self, driver: PostgresqlDriver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]
+    ) -> Reply | None:
         parts = list(map(escape, key))
         times = _as_text(claim.lease, claim.history_ttl, clock.server_time_offset())
         values = ("\x1f".join(parts), *parts, claim.token, claim.owner, claim.body_hash, *times)
-        rows = run_script(connection, [*preamble, _LOCK, _CLAIM], values)
+        rows = driver.script([*preamble, _LOCK, _CLAIM], values).rows
         return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
+    def complete_own(
+        self, driver: PostgresqlDriver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]
+    ) -> bool:
         parts = list(map(escape, key))
         offset, expiry = _as_text(clock.server_time_offset(), clock.server_time_offset() + completion.history_ttl)
         values = ("\x1f".join(parts), completion.outcome, offset, offset, expiry, *parts, completion.token, offset, "Infinity")
-        return postgresql_driver(connection).script([*preamble, _LOCK, _COMPLETE], values).count == 1
+        return driver.script([*preamble, _LOCK, _COMPLETE], values).count == 1
 
     def claim_and_commit(
-        self, connection: Any, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: PostgresqlDriver, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
     ) -> list[Reply] | None:
         names, offset, records = upserts.upsert_values(namespace, claims, clock.server_time_offset())
         values = (offset, names, str(max(1, int(seconds * 1000))), records)
-        replies = upserts.upsert_replies(claims, postgresql_driver(connection).commit_alone(upserts.LOCK_AND_CLAIM, values) or ())
+        replies = upserts.upsert_replies(claims, driver.commit_alone(upserts.LOCK_AND_CLAIM, values) or ())
         return cast("list[Reply]", replies) if all(replies) else None
 
-    def complete_and_commit(self, connection: Any, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+    def complete_and_commit(
+        self, driver: PostgresqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime
+    ) -> bool:
         names, offset, records = upserts.upsert_values(namespace, completions, clock.server_time_offset())
-        return postgresql_driver(connection).commit_with(upserts.LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
+        return driver.commit_with(upserts.LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
 
-    def write(self, connection: Any, writes: Sequence[Write]) -> None:
-        run_script(connection, [statement for statement, _ in writes], [value for _, values in writes for value in values])
+    def write(self, driver: PostgresqlDriver, writes: Sequence[Write]) -> None:
+        driver.script([statement for statement, _ in writes], [value for _, values in writes for value in values])
 
-    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-        run_script(connection, [*preamble, upserts.LOCK], (upserts.lock_names(namespace, commands),))
+    def lock(self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+        driver.script([*preamble, upserts.LOCK], (upserts.lock_names(namespace, commands),))
 
     def lock_and_upsert(
-        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
+        self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
     ) -> list[Reply | None]:
         values = upserts.upsert_values(namespace, commands, clock.server_time_offset())
-        return upserts.upsert_replies(commands, run_script(connection, [*preamble, upserts.LOCK, upserts.UPSERT], values))
+        return upserts.upsert_replies(commands, driver.script([*preamble, upserts.LOCK, upserts.UPSERT], values).rows)
 
-    def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
-        rows = run_script(connection, [upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),))
+    def read(self, driver: PostgresqlDriver, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
+        rows = driver.script([upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),)).rows
         return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
 
-    def server_time(self, connection: Any) -> float:
-        return float(run(connection, "SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
+    def server_time(self, driver: PostgresqlDriver) -> float:
+        return float(driver.execute("SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
 
-    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
-        [row] = run_script(connection, [*preamble, _READ_MARK])
+    def read_mark(self, driver: PostgresqlDriver, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
+        [row] = driver.script([*preamble, _READ_MARK]).rows
         now, number, mark_json, database, timeline, started_at, recovered_to, table_file, commit_mode, standby_names, standbys = row
         durability = _durability(commit_mode, standby_names, len(standbys))
         server = ServerState(
@@ -180,18 +183,18 @@ class PostgresqlDialect(Dialect):
         )
         return now, server, parse_mark(number, mark_json)
 
-    def lock_marks(self, connection: Any) -> None:
-        run(connection, "SELECT pg_advisory_xact_lock(5065)")
+    def lock_marks(self, driver: PostgresqlDriver) -> None:
+        driver.execute("SELECT pg_advisory_xact_lock(5065)")
 
-    def read_backup_time(self, connection: Any) -> float | None:
+    def read_backup_time(self, driver: PostgresqlDriver) -> float | None:
         # Only a privileged role can read the time.
-        return run(connection, _READ_BACKUP_TIME).rows[0][0] if run(connection, _MAY_READ_BACKUP_LABEL).rows[0][0] else None
+        return driver.execute(_READ_BACKUP_TIME).rows[0][0] if driver.execute(_MAY_READ_BACKUP_LABEL).rows[0][0] else None
 
-    def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
-        run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
+    def lock_queue(self, driver: PostgresqlDriver, key: Sequence[str]) -> None:
+        driver.execute(f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 
-    def prefer_indexes(self, connection: Any) -> None:
-        run(connection, _FORCE_INDEX)
+    def prefer_indexes(self, driver: PostgresqlDriver) -> None:
+        driver.execute(_FORCE_INDEX)
 
     def indexed_form(self, expression: str) -> str:
         return f"hashtextextended({expression}, 0)"  # a hash always fits in an index row

@@ -6,9 +6,9 @@ import itertools
 import re
 from abc import abstractmethod
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any
 
-from jmsclient.history.sql.drivers import Driver, Result, driver_of
+from jmsclient.history.sql.drivers import Driver, Result
 
 IDLE, ACTIVE, IN_FAILED_TRANSACTION = 0, 1, 3
 """libpq's transaction states."""
@@ -65,16 +65,7 @@ class PostgresqlDriver(Driver):
         return not self.is_closed and self.raw.info.transaction_status == ACTIVE
 
 
-def postgresql_driver(connection: Any) -> PostgresqlDriver:
-    return cast("PostgresqlDriver", driver_of(connection))
-
-
 def numbered(statement: str) -> str:
     """Replace the `?` placeholders with the server's own."""
     numbers = itertools.count(1)
     return re.sub(r"\?", lambda _: f"${next(numbers)}", statement)
-
-
-def run_script(connection: Any, statements: Sequence[str], values: Sequence[Any] = ()) -> Sequence[Any]:
-    """Return the rows of `PostgresqlDriver.script`."""
-    return postgresql_driver(connection).script(statements, values).rows

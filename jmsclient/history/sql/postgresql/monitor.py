@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.monitor import HandlerMonitor
-from jmsclient.history.sql.postgresql.driver import postgresql_driver
+from jmsclient.history.sql.postgresql.driver import PostgresqlDriver
 
 _FROM_LABELLED_SESSIONS = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
 _SELECT_WAITS = f"""SELECT wait_event_type = 'Lock',
@@ -29,6 +28,8 @@ SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
 class PostgresqlMonitor(HandlerMonitor):
     """The monitor of a handler's transaction on PostgreSQL."""
 
+    _driver: PostgresqlDriver
+
     def _is_running(self) -> bool:
         if (sessions := self._sessions()) is None:
             return True
@@ -42,9 +43,9 @@ class PostgresqlMonitor(HandlerMonitor):
     def _sessions(self) -> list[Any] | None:
         """Return the rows of `_SELECT_WAITS`, or None if the connection is closed or the handler has removed the label."""
         try:
-            if self._driver.is_closed or not postgresql_driver(self._driver).application_name.endswith(self._label):
+            if self._driver.is_closed or not self._driver.application_name.endswith(self._label):
                 return None
         except self._driver.errors:  # another thread has closed the connection
             return None
-        with self._context.reading() as connection:
-            return list(run(connection, _SELECT_WAITS, (self._context.limit / 2, [self._label])).rows)
+        with self._context.reading() as driver:
+            return list(driver.execute(_SELECT_WAITS, (self._context.limit / 2, [self._label])).rows)

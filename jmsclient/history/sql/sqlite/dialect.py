@@ -10,7 +10,7 @@ from typing import Any
 from jmsclient.history.entries import Claim, Command, Complete, Reply
 from jmsclient.history.sql import statements
 from jmsclient.history.sql.dialect import Dialect, StoreTime
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Result, run
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Driver, Result
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS, ORDER_INDEX
 
@@ -21,10 +21,9 @@ _TABLE_BYTES = "SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM s
 _FILE_BYTES = "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
 
 
-class SqliteDialect(Dialect):
+class SqliteDialect(Dialect[Driver]):
     """The dialect of SQLite."""
 
-    name = "sqlite"
     has_server = False
 
     def history_schema(self) -> list[str]:
@@ -39,42 +38,42 @@ class SqliteDialect(Dialect):
             self.key_index(),
         ]
 
-    def table_bytes(self, connection: Any, table: str) -> int:
+    def table_bytes(self, driver: Driver, table: str) -> int:
         try:
-            return int(run(connection, _TABLE_BYTES, (table,)).rows[0][0])
+            return int(driver.execute(_TABLE_BYTES, (table,)).rows[0][0])
         except sqlite3.OperationalError:  # this build of SQLite has no dbstat
-            return int(run(connection, _FILE_BYTES).rows[0][0])
+            return int(driver.execute(_FILE_BYTES).rows[0][0])
 
-    def missing(self, connection: Any, names: Sequence[str]) -> bool:
-        return not {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}.issuperset(names)
+    def missing(self, driver: Driver, names: Sequence[str]) -> bool:
+        return not {name for (name,) in driver.execute("SELECT name FROM sqlite_master").rows}.issuperset(names)
 
-    def is_in_memory(self, connection: Any) -> bool:
-        return not run(connection, "PRAGMA database_list").rows[0][2]
+    def is_in_memory(self, driver: Driver) -> bool:
+        return not driver.execute("PRAGMA database_list").rows[0][2]
 
-    def begin_handler(self, connection: Any, label: str) -> bool:
-        run(connection, SET_SAVEPOINT)
+    def begin_handler(self, driver: Driver, label: str) -> bool:
+        driver.execute(SET_SAVEPOINT)
         return False
 
-    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+    def end_handler(self, driver: Driver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT]
 
-    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
-        now = clock.now(connection)
+    def claim_new(self, driver: Driver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
+        now = clock.now(driver)
         fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
-        return Reply(done=True, token=claim.token, fencing_token=fencing_token) if run(connection, _CLAIM, values).count else None
+        return Reply(done=True, token=claim.token, fencing_token=fencing_token) if driver.execute(_CLAIM, values).count else None
 
-    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
+    def complete_own(self, driver: Driver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
         for statement in preamble:
-            run(connection, statement)
-        now = clock.now(connection)
+            driver.execute(statement)
+        now = clock.now(driver)
         values = (completion.outcome, now, now, now + completion.history_ttl, *key, completion.token, now, math.inf)
-        return run(connection, _COMPLETE, values).count == 1
+        return driver.execute(_COMPLETE, values).count == 1
 
-    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    def lock(self, driver: Driver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         for statement in preamble:
-            run(connection, statement)
+            driver.execute(statement)
 
-    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+    def run_indexed(self, driver: Driver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
         # After ANALYZE, SQLite would scan the table, because most rows share one state.
-        return run(connection, statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} "), values)
+        return driver.execute(statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} "), values)

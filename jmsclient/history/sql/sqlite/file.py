@@ -14,7 +14,8 @@ from pathlib import Path
 
 from jmsclient.clock import monotonic
 from jmsclient.history.contract import OPERATION_TIMEOUT
-from jmsclient.history.sql import notices, statements
+from jmsclient.history.sql import notices, statements, tables
+from jmsclient.history.sql.drivers import driver_of
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.fork import after_fork
 from jmsclient.system.locks import lock_range_shared
@@ -131,7 +132,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
         if migrate:
             for statement in _ADDED_TABLES.values():
                 connection.execute(statement)
-        offset = _offset(connection, clock)
+        offset = tables.load_clock_offset(driver_of(connection), clock, "boot", "entries")
         connection.execute("COMMIT")
     finally:
         if connection.in_transaction:
@@ -152,20 +153,6 @@ def emulate_current_format(connection: sqlite3.Connection) -> None:
     existing = {name for (name,) in connection.execute("SELECT name FROM main.sqlite_master")}
     for name, create in _ADDED_TABLES.items():
         connection.execute(f"DROP TABLE IF EXISTS temp.{name}" if name in existing else create.replace("TABLE", "TEMP TABLE", 1))
-
-
-def _offset(connection: sqlite3.Connection, clock: BootClock) -> float:
-    row = connection.execute("SELECT boot_id, clock_offset FROM boot").fetchone()
-    if row is not None and row[0] == clock.boot_id:
-        return float(row[1])
-    last_updated_at = connection.execute("SELECT max(updated_at) FROM entries").fetchone()[0] or 0.0
-    now = max(last_updated_at, clock.wall())
-    offset = now - clock.now()
-    connection.execute("DELETE FROM boot")
-    connection.execute("INSERT INTO boot VALUES (?, ?)", (clock.boot_id, offset))
-    # The machine has rebooted, so all lease holders are dead.
-    connection.execute("UPDATE entries SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
-    return offset
 
 
 def _enable_wal(connection: sqlite3.Connection) -> None:

@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, StoredEntry, apply
 from jmsclient.history.size import HistorySize
+from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces, parked_from_row
@@ -68,8 +71,9 @@ class SqliteHistory(DocumentHistory):
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), to_seconds(operation_timeout))
         self.display_url = f"sqlite:{file.path}"
-        self.notices = SqlNoticeBoard(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
-        self.outbox: SqlOutbox = SqlOutbox(namespace, writing=file.transaction, reading=file.locked, now=lambda _: file.now())
+        writing, reading = partial(_lend_driver, file.transaction), partial(_lend_driver, file.locked)
+        self.notices = SqlNoticeBoard(namespace, writing=writing, reading=reading, now=lambda _: file.now())
+        self.outbox: SqlOutbox = SqlOutbox(namespace, writing=writing, reading=reading, now=lambda _: file.now())
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
         if file.migrates:  # a read-only CLI command does not sweep
             self._sweeper.watch(float("inf"))  # also sweep the entries that earlier processes left
@@ -78,7 +82,8 @@ class SqliteHistory(DocumentHistory):
         if not commands:
             return []
         with self._file.transaction() as connection:
-            replies = self._apply_all(connection, commands)
+            now = self._file.now()
+            replies = [self._apply(connection, command, now) for command in commands]
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
 
@@ -86,7 +91,7 @@ class SqliteHistory(DocumentHistory):
         keys = [(self.namespace, trigger, source, id_) for id_, source in ids]
         with self._file.locked() as connection:
             now = self._file.now()
-            entries = _read_all(connection, keys, now)
+            entries = [_read(connection, key, now) for key in keys]
         return [None if stored is None else stored.to_entry(now) for stored in entries]
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
@@ -102,7 +107,8 @@ class SqliteHistory(DocumentHistory):
         removed = 0
         for start in range(0, len(keys), SWEEP_BATCH_SIZE):
             with self._file.transaction() as connection:
-                removed += _delete_all(connection, keys[start : start + SWEEP_BATCH_SIZE], now)
+                for key in keys[start : start + SWEEP_BATCH_SIZE]:
+                    removed += connection.execute(f"{_DELETE} AND expires_at <= ?", (*key, now)).rowcount
         return removed
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
@@ -127,7 +133,7 @@ class SqliteHistory(DocumentHistory):
 
     def size(self) -> HistorySize:
         with self._file.reading() as connection:
-            return measure_size(connection, "entries", self.namespace, self._file.now())
+            return measure_size(driver_of(connection), "entries", self.namespace, self._file.now())
 
     def close(self) -> None:
         self._sweeper.close()
@@ -135,10 +141,6 @@ class SqliteHistory(DocumentHistory):
 
     def __repr__(self) -> str:
         return f"SqliteHistory({str(self._file.path)!r}, namespace={self.namespace!r})"
-
-    def _apply_all(self, connection: sqlite3.Connection, commands: Iterable[Command]) -> list[Reply]:
-        now = self._file.now()
-        return [self._apply(connection, command, now) for command in commands]
 
     def _apply(self, connection: sqlite3.Connection, command: Command, now: float) -> Reply:
         key = (self.namespace, command.trigger, command.source, command.id)
@@ -160,13 +162,10 @@ class SqliteHistory(DocumentHistory):
         return [parked_from_row(row, now) for row in rows]
 
 
-def _delete_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> int:
-    """Delete the entries with these keys if they have expired, and return the number deleted."""
-    return sum(connection.execute(f"{_DELETE} AND expires_at <= ?", (*key, now)).rowcount for key in keys)
-
-
-def _read_all(connection: sqlite3.Connection, keys: Iterable[Key], now: float) -> list[StoredEntry | None]:
-    return [_read(connection, key, now) for key in keys]
+@contextmanager
+def _lend_driver(lend: Callable[[], AbstractContextManager[sqlite3.Connection]]) -> Iterator[Driver]:
+    with lend() as connection:
+        yield driver_of(connection)
 
 
 def _read(connection: sqlite3.Connection, key: Key, now: float) -> StoredEntry | None:
