@@ -13,7 +13,7 @@ from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEnt
 from jmsclient.history.sql.databases import DIALECTS, load
 from jmsclient.history.sql.drivers import Driver, Result, driver_of
 from jmsclient.history.sql.marks import ServerMark, ServerState
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
+from jmsclient.history.sql.monitor import HandlerMonitor
 from jmsclient.history.sql.rows import Key, RowWriter
 from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
 
@@ -52,6 +52,8 @@ class Dialect(ABC, Generic[D]):
     """Whether tables can be created in the middle of a transaction without committing it."""
     has_predicate_locks = False
     """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
+    monitor: type[HandlerMonitor] | None = None
+    """The monitor of a handler's transaction, or None if there is no server to wait for."""
     writer: RowWriter = WRITER
     post_notice: str = POST_NOTICE
 
@@ -123,10 +125,6 @@ class Dialect(ABC, Generic[D]):
 
     def take_reset(self, driver: D) -> str | None:
         """Return the statement that undoes the ended transaction's changes to the session, or None if there were none."""
-        return None
-
-    def monitor(self, driver: D, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        """Return a monitor for a handler's transaction, or None if there is no server to wait for."""
         return None
 
     def terminate(self, driver: D, labels: list[str]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from asyncio import CancelledError
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any
 from uuid import uuid4
 
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError, IllegalStateError, describe_error
@@ -21,7 +20,7 @@ from jmsclient.history.failures import (
 from jmsclient.history.results import HistoryTransaction
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialect import dialect_of
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, Driver, history_errors
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, Driver, Transaction, history_errors
 from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.watchdog import Watchdog
@@ -75,8 +74,8 @@ class HandlerRuns:
         watchdog: Watchdog,
         limit: float,
         *,
-        reading: Callable[[], AbstractContextManager[Any]],
-        batch: Callable[[Any], EntryBatch],
+        reading: Transaction,
+        batch: Callable[[Driver], EntryBatch],
     ) -> None:
         self._namespace = namespace
         self._watchdog = watchdog
@@ -141,7 +140,8 @@ class HandlerRuns:
         )
         with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
             snapshot = dialect.begin_handler(driver, label)
-        return self._running(driver, completions, snapshot, dialect.monitor(driver, label, context), caller_commits)
+        monitor = dialect.monitor(driver, label, context) if dialect.monitor else None
+        return self._running(driver, completions, snapshot, monitor, caller_commits)
 
     def record_failure(self, driver: Driver, completions: Sequence[Complete], *, is_lost: bool) -> None:
         """Record that a handler's transaction has failed and was rolled back, if its connection allowed that."""

@@ -16,7 +16,6 @@ class AiomysqlDriver(AsyncDriver, MysqlDriver):
     """An aiomysql connection."""
 
     package = "aiomysql"
-    private_names = ()
 
     @staticmethod
     def abort(raw: Any) -> None:

@@ -28,7 +28,6 @@ from jmsclient.history.sql.drivers import (
     TIMEOUT_MARGIN,
     Result,
 )
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
 from jmsclient.history.sql.mysql import tables
 from jmsclient.history.sql.mysql.driver import MysqlDriver, advice_for, check_size, render
 from jmsclient.history.sql.mysql.monitor import LOCK_NAME, MysqlMonitor, holders, terminate
@@ -87,6 +86,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
     """The dialect of MySQL and MariaDB."""
 
     has_transactional_ddl = False
+    monitor = MysqlMonitor
     writer = replace(
         statements.WRITER,
         write=_upsert(statements.WRITE),
@@ -161,9 +161,6 @@ class MysqlDialect(Dialect[MysqlDriver]):
     def take_reset(self, driver: MysqlDriver) -> str | None:
         undo = vars(driver.raw).pop(_UNDO, None)
         return f"SET {', '.join(undo.values())}" if undo else None
-
-    def monitor(self, driver: MysqlDriver, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return MysqlMonitor(driver, label, context)
 
     def terminate(self, driver: MysqlDriver, labels: list[str]) -> None:
         terminate(driver, labels)

@@ -15,13 +15,13 @@ class PymysqlDriver(MysqlDriver):
     """A PyMySQL connection."""
 
     package = "pymysql"
-    private_names = (*MysqlDriver.private_names, "_sock")  # the time limits need the socket
+    private_names = (*MysqlDriver.private_names, "_sock", "server_status")  # the socket is for the time limits
     _was_closed = False
     """Whether the handler has closed the connection. PyMySQL also closes one that has failed."""
 
     @property
     def has_blocks(self) -> bool:
-        return "MariaDB" in getattr(self.raw, "server_version", "")
+        return "MariaDB" in self.raw.get_server_info()
 
     @property
     def in_transaction(self) -> bool:

@@ -17,9 +17,9 @@ from jmsclient.history.sql import statements
 from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT
 from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
-from jmsclient.history.sql.postgresql import monitor, upserts
+from jmsclient.history.sql.postgresql import upserts
 from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, PostgresqlDriver
+from jmsclient.history.sql.postgresql.monitor import SELECT_BLOCKERS, SELECT_WAITING_FOR_STANDBY, TERMINATE, PostgresqlMonitor
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
@@ -50,6 +50,7 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     """The dialect of PostgreSQL."""
 
     has_predicate_locks = True
+    monitor = PostgresqlMonitor
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
 
     def history_schema(self) -> list[str]:
@@ -102,20 +103,17 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     def end_handler(self, driver: PostgresqlDriver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
-    def monitor(self, driver: PostgresqlDriver, label: str, context: MonitorContext) -> HandlerMonitor | None:
-        return monitor.PostgresqlMonitor(driver, label, context)
-
     def terminate(self, driver: PostgresqlDriver, labels: list[str]) -> None:
-        driver.execute(monitor.TERMINATE, (labels,))
+        driver.execute(TERMINATE, (labels,))
 
     def dead_blockers(self, driver: PostgresqlDriver, expired: Callable[[], dict[str, Key]]) -> list[Key]:
-        labels = {label for (label,) in driver.execute(monitor.SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
+        labels = {label for (label,) in driver.execute(SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
         return [key for label, key in expired().items() if label in labels] if labels else []
 
     def check_commits(self, driver: PostgresqlDriver, age: float, timeout: float) -> None:
         # A commit that waits for a standby keeps its server process after the client has disconnected, so further writes would use
         # up the server's connections. Terminating the process is no remedy, because that makes the commit visible unreplicated.
-        if driver.script([timeout_statements(timeout), monitor.SELECT_WAITING_FOR_STANDBY], (age,)).rows:
+        if driver.script([timeout_statements(timeout), SELECT_WAITING_FOR_STANDBY], (age,)).rows:
             raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
     def claim_new(

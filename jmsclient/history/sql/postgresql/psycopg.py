@@ -9,7 +9,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import psycopg
-from psycopg import pq
+from psycopg import pq, sql
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError, HistorySetupError
@@ -34,11 +34,11 @@ class PsycopgDriver(PostgresqlDriver):
     """A psycopg connection."""
 
     package = "psycopg"
-    private_names = ("wait",)  # runs a generator that yields the socket events it waits for; all I/O goes through it
+    private_names = ("wait", "lock")  # all I/O holds `lock`, and runs in `wait` as a generator that yields socket events
 
     def check(self) -> None:
         super().check()
-        if not hasattr(psycopg.adapt.Transformer, "as_literal"):
+        if psycopg.__version__.startswith("3.0."):
             raise ConfigurationError(f"SqlHistory needs psycopg 3.1 or later, not {psycopg.__version__}")
 
     def check_encoding(self) -> None:
@@ -113,18 +113,18 @@ class PsycopgDriver(PostgresqlDriver):
         return missing
 
     def _send(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
-        transformer = psycopg.adapt.Transformer(self.raw)
-        first, *pieces = "; ".join(statements).encode(transformer.encoding).split(b"?")
+        transformer, encoding = psycopg.adapt.Transformer(self.raw), self.raw.info.encoding
+        first, *pieces = "; ".join(statements).encode(encoding).split(b"?")
         script = [first]
         for value, piece in zip(values, pieces, strict=True):
-            script += (b"NULL" if value is None else transformer.as_literal(value), piece)
+            script += (b"NULL" if value is None else sql.Literal(value).as_bytes(transformer), piece)
         result = self._run_steps(_query(self.raw.pgconn, b"".join(script)))
         if result.status == pq.ExecStatus.FATAL_ERROR:
-            raise _error_of(result, transformer.encoding)
+            raise _error_of(result, encoding)
         if not result.nfields:
             return Result((), result.command_tuples or 0)
-        transformer.set_pgresult(result)
-        return Result(transformer.load_rows(0, result.ntuples, tuple), result.ntuples)
+        columns = [_load_column(result, column, transformer) for column in range(result.nfields)]
+        return Result(list(zip(*columns, strict=True)), result.ntuples)
 
     def _run_steps(self, steps: Steps) -> Any:
         with self.raw.lock:
@@ -182,6 +182,11 @@ def _query(pgconn: Any, script: bytes) -> Steps:
             return last
         if last is None or last.status != pq.ExecStatus.FATAL_ERROR:
             last = result
+
+
+def _load_column(result: Any, column: int, transformer: psycopg.abc.Transformer) -> list[Any]:
+    load = transformer.get_loader(result.ftype(column), pq.Format.TEXT).load
+    return [None if (value := result.get_value(row, column)) is None else load(value) for row in range(result.ntuples)]
 
 
 def _error_of(result: Any, encoding: str) -> psycopg.Error:

@@ -96,16 +96,8 @@ def escape(text: str) -> str:
 def _shared_values(command: Command) -> tuple[Any, ...] | None:
     """Return the upsert's values for `command`, other than its id and token, or None if the upsert cannot perform it."""
     if isinstance(command, Claim) and not command.decided:
-        return (
-            command.trigger,
-            command.source,
-            "processing",
-            command.lease,
-            command.history_ttl,
-            None,
-            command.owner,
-            command.body_hash,
-        )
+        body_hash = None if command.body_hash is None else command.body_hash.hex()
+        return command.trigger, command.source, "processing", command.lease, command.history_ttl, None, command.owner, body_hash
     if isinstance(command, Complete) and command.outcome != "joined":
         return command.trigger, command.source, "completed", 0.0, command.history_ttl, command.outcome, None, None
     return None
@@ -122,7 +114,7 @@ def _batch_as_json_record(namespace: str, shared: tuple[Any, ...], commands: Seq
         "ttl": str(ttl),
         "outcome": outcome,
         "owner": owner,
-        "hash": None if body_hash is None else body_hash.hex(),
+        "hash": body_hash,
         "ids": [escape(command.id) for command in commands],
         "tokens": [command.token for command in commands],
     }
