@@ -17,6 +17,7 @@ from jmsclient_jvm.clients import JavaClient, find_client
 from jmsclient_jvm.errors import MissingRequirementError
 from jmsclient_jvm.settings import classpath_text, expand_classpath, split_classpath
 
+NO_CLASSPATH = "the URL has no classpath; add classpath= with the provider's client jars or their folder"
 INSTALL_JAVA = "`apt install default-jre-headless maven` or `conda install -c conda-forge openjdk=21 maven`"
 
 
@@ -30,6 +31,8 @@ def listing_missing_requirements(endpoint: Endpoint) -> Iterator[None]:
         yield
     except (ModuleNotFoundError, MissingRequirementError) as error:
         problems = [*_extra_problems(), *_runtime_problems(), *_classpath_problems(endpoint)]
+        if problems == [NO_CLASSPATH] and str(error) != NO_CLASSPATH:  # Java was already running, and has not found a class
+            problems.insert(0, str(error))
         if problems:
             numbered = (f"({number}) {problem}." for number, problem in enumerate(problems, 1))
             raise ConfigurationError(f"the Java client cannot start. {' '.join(numbered)}") from error
@@ -94,7 +97,7 @@ def _classpath_problems(endpoint: Endpoint) -> Iterator[str]:
         yield problem if entries and not entries[0].endswith(".jar") else f"{problem}, and put classpath={folder} in the URL"
         unmatched = [entry for entry in unmatched if entry != entries[0]]
     elif not entries:
-        yield "the URL has no classpath; add classpath= with the provider's client jars or their folder"
+        yield NO_CLASSPATH
     for entry in unmatched:
         yield f"classpath entry {entry} matches no file; give the provider's client jars or their folder"
 

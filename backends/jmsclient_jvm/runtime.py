@@ -18,7 +18,7 @@ from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient.system.exit_hooks import at_exit
 from jmsclient.system.fork import after_fork
 from jmsclient_jvm.errors import MissingRequirementError
-from jmsclient_jvm.requirements import find_jvm_library
+from jmsclient_jvm.requirements import NO_CLASSPATH, find_jvm_library
 
 OPTIONS_VARIABLE = "JMSCLIENT_JVM_OPTIONS"
 READER_JAR = str(Path(__file__).with_name("java") / "reader.jar")
@@ -70,7 +70,7 @@ def _extend_classpath(classpath: Sequence[str]) -> None:
 
 def _launch(classpath: Sequence[str]) -> None:
     if not classpath:
-        raise MissingRequirementError("the URL has no classpath; add classpath= with the provider's client jars or their folder")
+        raise MissingRequirementError(NO_CLASSPATH)
     library = find_jvm_library()
     jpype.config.destroy_jvm = False  # otherwise exit waits for the client's threads
     jpype.config.onexit = False  # JPype's exit hook would run before connections are closed
