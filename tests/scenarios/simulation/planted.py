@@ -63,6 +63,8 @@ PARKING = {"transacted": False, "in_doubt": "park"}
 RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 ON_THE_LOOP = {**RECORDING, "handler": "async", "on_loop": True}
+SLOW_PAIR = {**SERIAL, "concurrency": 2, "ordered": False, "prefetch": None, "transacted": False, "durations": [12]}
+UNPREEMPTED = {"switching": 0.0}  # Preemption lets time pass, which can end a spin before it is detected.
 
 PLANTED = {
     # Bugs that were fixed before the simulation existed.
@@ -85,7 +87,7 @@ PLANTED = {
         " or parts.executor.busy",
         "",
         "stops_are_prompt_and_final",
-        {"resolver": True, "faults": [disable, kill], "points": ["handler", "park"], "lease": 6.0, "seconds": 0.01},
+        {**REDELIVERING, "transacted": False, "history": False, "resolver": True, "faults": [disable], "points": ["resolver"]},
     ),
     "handler-begins-after-the-stop": PlantedFault(
         "trigger.execution.threads:HandlerThreads.stop",
@@ -141,7 +143,14 @@ PLANTED = {
         "if can_take:",
         "if True:",
         "nothing_is_stuck",
-        {"delayed_release": False, "ordered": False, "durations": [12], "faults": [send_again], "points": ["handler"]},
+        {
+            **SLOW_PAIR,
+            **UNPREEMPTED,
+            "delayed_release": False,
+            "hold_limit": None,
+            "faults": [send_again],
+            "points": ["claim", "handler"],
+        },
     ),
     "send-middleware-loses-parked-sends": PlantedFault(
         "trigger.execution.middleware_chain:with_send_middleware",

@@ -15,7 +15,7 @@ class World:
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
         self._fixed = fixed
         self.random = Random(seed)
-        self.scheduler = Scheduler(self.random, switching=self.random.choice((0.0, 0.02, 0.2)))
+        self.scheduler = Scheduler(self.random, switching=self.draw("switching", 0.0, 0.02, 0.2))
         self.servers = Process("servers")
         """The process of the broker, the history, the sender and the operator, which is never killed."""
         self.faults_stopped = False
