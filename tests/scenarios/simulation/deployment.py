@@ -102,11 +102,11 @@ class Deployment:
                 order.sent += 1
                 order.permits += properties.get(REASON, "").startswith("in_doubt")
                 self.world.log("puts back", order.name)
-                if is_from_topic:
-                    self.broker.administration.delete(queue, message_ids=[letter.message_id])
-                    continue
-                with suppress(IllegalStateError):  # a queue that refuses sends also refuses moves
-                    self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
+                with suppress(IllegalStateError):  # a queue that refuses sends also refuses deletions and moves
+                    if is_from_topic:
+                        self.broker.administration.delete(queue, message_ids=[letter.message_id])
+                    else:
+                        self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
 
     def _park_for_trigger(self, letter: Content) -> bool:
         """Retry a subscription's dead letter through the history. Return whether that succeeded."""
