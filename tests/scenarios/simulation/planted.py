@@ -64,6 +64,7 @@ RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 ON_THE_LOOP = {**RECORDING, "handler": "async", "on_loop": True}
 SLOW_PAIR = {**SERIAL, "concurrency": 2, "ordered": False, "prefetch": None, "transacted": False, "durations": [12]}
+ONE_BY_ONE = {"bursts": 3, "burst_size": 1, "burst_interval": 1.0}
 UNPREEMPTED = {"switching": 0.0}  # Preemption lets time pass, which can end a spin before it is detected.
 
 PLANTED = {
@@ -145,6 +146,7 @@ PLANTED = {
         "nothing_is_stuck",
         {
             **SLOW_PAIR,
+            **ONE_BY_ONE,
             **UNPREEMPTED,
             "delayed_release": False,
             "hold_limit": None,

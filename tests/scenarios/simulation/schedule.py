@@ -45,9 +45,9 @@ class Schedule:
             self._cleanup.callback(subscribe(deployment.record_event))
         while deployment.application.config.source == "topic" and any(host.pending_commands for host in deployment.hosts):
             world.scheduler.sleep(0.1)  # a topic keeps nothing for a worker that has not subscribed
-        for _ in range(world.random.randint(1, 3)):
-            deployment.send([deployment.application.new_order() for _ in range(world.random.choice((1, 2, 3, 6)))])
-            world.scheduler.sleep(world.random.choice((0.02, 1.0, 8.0)))
+        for _ in range(world.draw("bursts", 1, 2, 3)):
+            deployment.send([deployment.application.new_order() for _ in range(world.draw("burst_size", 1, 2, 3, 6))])
+            world.scheduler.sleep(world.draw("burst_interval", 0.02, 1.0, 8.0))
             self._operate()
         world.scheduler.sleep(world.random.choice((1.0, 8.0)))
         world.faults_stopped = True
