@@ -43,7 +43,7 @@ class EventfdWakeup(Wakeup):
     def wait(self, timeout: float | None = None) -> bool:
         if timeout is not None and timeout < _MAX_POLL_TIMEOUT and not self._poll.poll(max(0.0, timeout) * 1000.0):
             return False
-        os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux only
+        os.read(self._file, 8)  # unlike `eventfd_read`, this resumes after a signal
         # If another thread calls `wake` between the read above and this reset, it finds `_woken` still set and writes nothing. That
         # wakeup is not lost, because the caller checks its condition after `wait` returns.
         self._woken = False
