@@ -92,7 +92,7 @@ class Run:
     ) -> None:
         """Run the trigger. `poll_interval` is the seconds between checks for completion, each of which costs CPU time."""
         flushed().close()
-        url = f"redis://127.0.0.1:{redis_port()}/0?compact={compact}"
+        url = f"redis://127.0.0.1:{redis_port()}/0" + "?compact=yes" * compact  # older releases refuse the option
         name = f"bench-{next(_names)}"
         broker_url = f"embedded:{name}"
         with jmsclient.connect(broker_url) as conn, open_history(url, namespace=name) as store:
