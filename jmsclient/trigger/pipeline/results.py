@@ -9,11 +9,11 @@ from collections import deque
 
 from jmsclient.trigger.execution.batch import HandlerJob, Job, WorkBatch
 from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.execution.stop_signals import is_from_stopped_subprocess
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.policies.stop_signals import is_from_stopped_subprocess
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED, RECORDED, RETURNED, SUCCEEDED, CallPhase
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight

@@ -19,6 +19,7 @@ from jmsclient.events import emit, emit_messages
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.execution.stop_signals import SIGNAL_DELAY
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
@@ -26,7 +27,6 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.policies.stop_signals import SIGNAL_DELAY
 from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import PolicySteps, Redeliver, Wait
