@@ -64,6 +64,7 @@ def test_library_gets_loggers_only_through_events_module() -> None:
         "jmsclient/events.py",
         "jmsclient/testing/fixture/crash_search.py",
     }  # crash_search.py silences the loggers temporarily
+    allowed.add("jmsclient/cli/logs.py")  # applies --log-level to the library's loggers
     allowed.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
     actual = {
         path.relative_to(root).as_posix()

@@ -253,13 +253,22 @@ class Receiver(ABC):
         """
 
     def stream_offset(self, arrival: Arrival) -> int | None:
-        """Return the offset of an unacknowledged message in a stream, if the receiver supports `reserve`."""
+        """Return the offset of an unacknowledged message in a stream, if the receiver supports `reserve`.
+
+        Args:
+            arrival: A delivery of this receiver.
+
+        Returns:
+            The offset, or None.
+        """
         return None
 
     def reserve(self, offsets: range, expires_at: float) -> None:  # noqa: B027
         """Note in the position that these messages may start before it is saved again. This replaces the previous note.
 
-        A receiver that resumes from that position after the wall clock time `expires_at` reports them as redelivered.
+        Args:
+            offsets: The messages' offsets in the stream.
+            expires_at: A wall clock time. A receiver that resumes from the position after it reports the messages as redelivered.
         """
 
     def position_id(self, arrival: Arrival) -> str | None:

@@ -155,6 +155,7 @@ class StreamSubscription(Receiver):
         self._called_at = now
         is_busy = self._streak >= BUSY_STREAK and self._declaration.history_ttl >= MIN_TTL_TO_RESERVE
         offsets = _first_delivery_offsets(calls) if is_busy else []
+        claimed = [call for call in calls if isinstance(call, WorkItem) and call.claimed]
         with self._save_lock:
             if offsets and now < self._reserved_until and all(offset in self._reserved for offset in offsets):
                 return
@@ -163,9 +164,7 @@ class StreamSubscription(Receiver):
                 if offsets:
                     self._reserve(position, max(offsets) + 1)
                 else:
-                    self._save(
-                        position, [self._commands.renew(call) for call in calls if isinstance(call, WorkItem) and call.claimed]
-                    )
+                    self._save(position, list(map(self._commands.renew, claimed)))
             except HistoryUnavailableError as error:
                 self._report_outage(error)
         self._called_at = self._clock.monotonic()  # the write may have taken longer than SAVE_INTERVAL

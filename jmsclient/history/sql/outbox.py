@@ -134,7 +134,7 @@ class SqlOutbox(OutboxStore):
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
         waiting = f"FROM jmsclient_outbox WHERE {_WAITING_CONDITION}"
-        with self._locked(key) as driver:
+        with self._writing_to(key) as driver:
             now = self._now(driver)
             if not dialect_of(driver).lease_queue(driver, key, owner, now, now + lease):
                 return None
@@ -160,7 +160,7 @@ class SqlOutbox(OutboxStore):
         by_reason: dict[str, list[int]] = {}
         for position, reason in refused.items():
             by_reason.setdefault(_ascii(reason), []).append(position)
-        with self._locked(key) as driver:
+        with self._writing_to(key) as driver:
             if sent:
                 _run_indexed(driver, f"DELETE FROM jmsclient_outbox WHERE {_WAITING_CONDITION} AND {_id_condition(sent)}", key)
             for reason, positions in by_reason.items():
@@ -187,7 +187,7 @@ class SqlOutbox(OutboxStore):
         key = self._key(*message.queue)
         requeue = "UPDATE jmsclient_outbox SET state = 'waiting', reason = NULL"
         action = requeue if retry else "DELETE FROM jmsclient_outbox"
-        with self._locked(key) as driver:
+        with self._writing_to(key) as driver:
             _run_indexed(driver, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
             if message.key:
                 self._run_for_keys(driver, requeue, key, "held", [message.key])
@@ -199,7 +199,7 @@ class SqlOutbox(OutboxStore):
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
         key = self._key(*queue)
         update = f"UPDATE jmsclient_outbox SET envelope = ? WHERE {_QUEUE_CONDITION} AND state IN ('refused', 'held') AND id = ?"
-        with self._locked(key) as driver:
+        with self._writing_to(key) as driver:
             for position, envelope in envelopes.items():
                 _run_indexed(driver, update, (envelope, *key, position))
 
@@ -211,7 +211,7 @@ class SqlOutbox(OutboxStore):
             return 0
         key = self._key(trigger)
         in_range = "FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = ? AND state BETWEEN ? AND ?"
-        with self._locked(key) as driver:
+        with self._writing_to(key) as driver:
             select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT ?"
             head_rows = _within_batch_bytes(
                 _run_indexed(driver, select, (*key, _DELAYED, _delayed_state(now), BATCH_MESSAGES)).rows
@@ -239,7 +239,7 @@ class SqlOutbox(OutboxStore):
         return {_unescape(name): (count, _due_time(state)) for name, count, state in self._query(select, self._key(trigger))}
 
     @contextmanager
-    def _locked(self, key: Sequence[str]) -> Iterator[Driver]:
+    def _writing_to(self, key: Sequence[str]) -> Iterator[Driver]:
         """Lend a connection in a transaction that has locked an outbox queue.
 
         Without the lock, a message could be held back behind a refused message that another transaction has just resolved.
