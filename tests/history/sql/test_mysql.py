@@ -421,6 +421,8 @@ def test_restart_is_an_outage_and_a_loss_only_without_durable_commits(mariadb, m
         assert ["innodb_flush_log_at_trx_commit" in event.text for event in events if event.name == "history_lost"] == [True]
         assert history.trust()
         assert redeliver("3").done
+    with open_history(mariadb.url) as shared:
+        shared.trust()  # the restart would make the histories of later tests cautious
 
 
 def answers(history):

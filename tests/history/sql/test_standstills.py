@@ -30,10 +30,7 @@ def test_stalled_trigger_reports_the_cause_until_it_makes_progress(tmp_path, mon
     def book(body: str, transaction: HistoryTransaction) -> None:
         if not repaired.is_set():
             transaction.connection.execute("PRAGMA query_only = on")
-            try:
-                transaction.connection.execute("CREATE TABLE orders (id)")
-            finally:
-                transaction.connection.execute("PRAGMA query_only = off")
+            transaction.connection.execute("CREATE TABLE orders (id)")
 
     monkeypatch.setattr(history._source, "transaction", lend_unless_exhausted)
     standstill = health.Health(worker).standstill
