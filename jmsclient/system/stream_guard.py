@@ -1,6 +1,6 @@
 """Keeps closed or stalled standard streams from failing handlers, blocking a stop or changing the exit code.
 
-Such a stream is pointed at the null device, so every later write succeeds, whoever makes it.
+Such a stream is pointed at the null device, so every later write succeeds, including those of the application.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ _DESTINATION_SETTERS = {
 }
 """Maps a destination URI property to its Java setter, if the two names differ."""
 _DOUBTFUL_IN_930 = frozenset("\xa6\u2014\u2016\u301c\x0f\ufffd\uffff")
-"""What the client's own table decodes where a full runtime decodes another character or reports invalid bytes."""
+"""The characters that the client's own table gives for bytes that a full runtime decodes differently or refuses."""
 _BYTE_FIELDS = {
     "JMS_IBM_MQMD_MsgId": 24,
     "JMS_IBM_MQMD_CorrelId": 24,

@@ -1,4 +1,4 @@
-"""What the dialect needs from a PostgreSQL driver, in addition to the `Driver` interface."""
+"""The methods that the dialect needs from a PostgreSQL driver, in addition to the `Driver` interface."""
 
 from __future__ import annotations
 
