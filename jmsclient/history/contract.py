@@ -10,8 +10,9 @@ This module also exports the names of `ids`, `results` and `tokens`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from itertools import islice
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
@@ -20,6 +21,7 @@ from jmsclient.concurrency.standstill import Standstill
 from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, LeaseLostError, UnsupportedFeatureError
+from jmsclient.history.cursors import resume_listing
 from jmsclient.history.entries import (
     Claim,
     Command,
@@ -37,7 +39,7 @@ from jmsclient.history.entries import (
 from jmsclient.history.ids import HASHED_ID_LENGTH, MAX_ID_BYTES, SOURCES, stored_id, stored_id_from_listing
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.outbox import OutboxStore
-from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
+from jmsclient.history.results import Claimed, HistoryTransaction, ParkedCount, ParkedMessage, Sent
 from jmsclient.history.size import HistorySize
 from jmsclient.history.tokens import new_token, token_factory
 
@@ -50,6 +52,7 @@ __all__ = [
     "MAX_ID_BYTES",
     "NO_LIMIT",
     "OPERATION_TIMEOUT",
+    "ParkedCount",
     "ParkedMessage",
     "SOURCES",
     "Sent",
@@ -73,6 +76,10 @@ TransactionStyle = Literal["plain", "async", "Session", "AsyncSession"]
 def as_completions(completion: Completions) -> Sequence[Complete]:
     """Return the completions of a handler's transaction as a sequence."""
     return (completion,) if isinstance(completion, Complete) else completion or ()
+
+
+def _undecided(history: DocumentHistory, trigger: str | None) -> list[ParkedMessage]:
+    return [replace(parked, abandoned=True) if parked.decision else parked for parked in history.in_doubt(trigger)]
 
 
 class DocumentHistory(ABC):
@@ -199,6 +206,8 @@ class DocumentHistory(ABC):
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         """List the parked messages that need a decision, including decided ones whose run was abandoned.
 
+        This reads them all into memory. `scan_parked` does not.
+
         Args:
             trigger: A trigger's name, or None for all.
 
@@ -223,6 +232,64 @@ class DocumentHistory(ABC):
             HistoryUnavailableError: The store failed or did not respond in time.
         """
         return []
+
+    def scan_parked(
+        self, trigger: str | None = None, *, decided: bool = False, after: str = "", page_size: int = 100
+    ) -> Iterator[ParkedMessage]:
+        """Iterate over the messages of `in_doubt`, a page at a time. Messages may be decided or settled meanwhile.
+
+        The default implementation reads the whole list first.
+
+        Args:
+            trigger: A trigger's name, or None for all.
+            decided: Iterate over the messages of `decided` instead.
+            after: The `cursor` of a message from an earlier scan, to continue behind it.
+            page_size: The number of messages to read from the store at once.
+
+        Returns:
+            The messages, oldest first.
+
+        Raises:
+            ConfigurationError: `after` is not a cursor, or `page_size` is less than 1.
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        return resume_listing(self.decided(trigger, limit=NO_LIMIT) if decided else _undecided(self, trigger), after)
+
+    def count_parked(self, trigger: str | None = None) -> ParkedCount:
+        """Count the messages of `in_doubt`. The default implementation reads them all.
+
+        Args:
+            trigger: A trigger's name, or None for all.
+
+        Returns:
+            Their number, and the age of the oldest.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        ages = [parked.age for parked in self.in_doubt(trigger)]
+        return ParkedCount(len(ages), max(ages, default=0.0))
+
+    def find_parked(self, id: str, trigger: str | None = None, *, source: str | None = None) -> list[ParkedMessage]:  # noqa: A002
+        """Find an id among the messages of `in_doubt` and `decided`. The default implementation reads both lists.
+
+        Args:
+            id: The message's id, or the hashed form that listings show for a long id.
+            trigger: A trigger's name, or None for all.
+            source: The id's source, or None for all.
+
+        Returns:
+            One message for each trigger and source under which the id is parked.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        id_forms = (id, stored_id(id))
+        found: dict[tuple[str, str, str], ParkedMessage] = {}
+        for parked in (*_undecided(self, trigger), *self.decided(trigger, limit=NO_LIMIT)):
+            if parked.id in id_forms and source in (None, parked.source):
+                found.setdefault((parked.trigger, parked.source, parked.id), parked)
+        return list(found.values())
 
     def triggers_with_decisions(self, triggers: Sequence[str]) -> list[str]:
         """Find the triggers for which `decided` lists a message. A worker polls this for its idle triggers.
@@ -348,9 +415,7 @@ class DocumentHistory(ABC):
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        id_forms = (id, stored_id(id))
-        undecided = next((parked for parked in self.in_doubt(trigger) if parked.id in id_forms), None)
-        return undecided or next((parked for parked in self.decided(trigger, limit=NO_LIMIT) if parked.id in id_forms), None)
+        return next(iter(self.find_parked(id, trigger)), None)
 
     def decide(
         self,
@@ -381,10 +446,7 @@ class DocumentHistory(ABC):
         if not by:
             raise ConfigurationError("by='': specify who decides; the name is stored with the message")
         if source is None:
-            id_forms = (id, stored_id(id))
-            listed = [
-                parked for parked in (*self.in_doubt(trigger), *self.decided(trigger, limit=NO_LIMIT)) if parked.id in id_forms
-            ]
+            listed = self.find_parked(id, trigger)
             sources = sorted({parked.source for parked in listed})
             if len(sources) > 1:
                 raise ConfigurationError(f"{id!r} is parked under {len(sources)} id sources; give source= ({', '.join(sources)})")

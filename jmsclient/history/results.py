@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from jmsclient.history.entries import Entry, Reply
@@ -44,6 +44,21 @@ class ParkedMessage:
     decided_by: str | None = None
     decided: float = 0.0
     """The seconds since the decision."""
+    abandoned: bool = field(default=False, compare=False)
+    """Whether the run for `decision` was abandoned, so that the message needs another. Set by `scan_parked` and `find_parked`."""
+    cursor: str = field(default="", compare=False, repr=False)
+    """The `after` argument with which `scan_parked` continues behind this message. It is safe in a URL."""
+
+
+@dataclass(frozen=True, slots=True)
+class ParkedCount:
+    """The result of `DocumentHistory.count_parked`."""
+
+    messages: int = 0
+    oldest: float = 0.0
+    """The seconds since the oldest message was parked, or 0 if there is none."""
+    exact: bool = True
+    """False if `messages` is an estimate, which only a number above 10,000 can be."""
 
 
 class HistoryTransaction:
