@@ -10,10 +10,6 @@ HEADER: Final = b"AMQP\x00\x01\x00\x00"
 SASL_HEADER: Final = b"AMQP\x03\x01\x00\x00"
 MIN_MAX_FRAME_SIZE: Final = 512
 """The frame size in bytes that every peer must accept. It is the limit until the peer's open frame arrives."""
-FAST_PATH_KEY_END: Final = 16
-"""The end offset of the frame bytes that select a fast path. These bytes hold the frame type, the channel, and the performative's
-descriptor, size and first field.
-"""
 FRAME_HEADER: Final = Struct(">IBBH")
 """The frame header: frame size, data offset in four-byte words, frame type and channel."""
 AMQP: Final = 0

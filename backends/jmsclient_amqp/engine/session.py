@@ -308,8 +308,3 @@ class Session(AmqpEndpoint):
     def links(self) -> tuple[Link, ...]:
         """The session's links, except those that both sides have detached."""
         return tuple(self._links.values())
-
-    @property
-    def is_flushed(self) -> bool:
-        """Whether no frames are waiting for the peer's window."""
-        return not self._blocked

@@ -183,9 +183,6 @@ class HandlerThreads:
         """Whether the current thread belongs to this pool."""
         return threading.current_thread() in self._threads
 
-    def begin(self) -> None:
-        """Do nothing, because threads start on demand."""
-
     def start(self, jobs: Sequence[Job]) -> None:
         """Queue the jobs in order for the next free threads."""
         self.inline_mode.on_dispatched()

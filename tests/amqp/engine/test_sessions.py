@@ -25,13 +25,11 @@ def test_transfers_beyond_session_window_are_held_back() -> None:
     sent = [performative for _, performative, _ in frames(take_output(pair.client)) if isinstance(performative, Transfer)]
     assert len(sent) == 5
     assert session.next_outgoing == 5, "transfers are numbered when they go"
-    assert not session.is_flushed
     link.close()
     assert take_output(pair.client) == b"", "the detach waits behind the transfers of its link"
     pair.client.receive(raw(Flow(5, 100, 1, UNLIMITED_WINDOW), channel=other.channel))
     rest = [performative for _, performative, _ in frames(take_output(pair.client))]
     assert [type(performative) for performative in rest] == [Transfer] * 7 + [Detach]
-    assert session.is_flushed
     assert server_link.credit == 10
 
 
