@@ -17,6 +17,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import Destination, display_name
@@ -82,6 +83,39 @@ class PipelineParts:
     waker: Waker
 
 
+class Timer(NamedTuple):
+    """Work that is due at certain times. The loop calls `tick` in each iteration, and waits no longer than the first deadline."""
+
+    tick: Callable[[float], None]
+    deadlines: Callable[[], list[float]]
+
+
+def _timers_of(parts: PipelineParts) -> tuple[Timer, ...]:
+    """Return the timers in the order in which they fire."""
+    admission = parts.admission
+
+    def tick_deferred(now: float) -> None:
+        release_all = admission.is_paused() and not parts.suspension.release_counts()
+        parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
+
+    def admission_deadlines() -> list[float]:
+        # A message that is due but cannot be taken would make the loop spin.
+        can_take = not parts.waker.in_handler and admission.free_slots() > 0 and not admission.is_paused()
+        wake_at = admission.throttle.wake_at if can_take and admission.throttle is not None else None
+        return parts.deferred.deadlines(can_take=can_take and wake_at is None) + ([] if wake_at is None else [wake_at])
+
+    def tick_flow_control(now: float) -> None:
+        # While an ordered message is being released, `InFlight.settle` also releases the buffered messages behind it.
+        if not parts.in_flight.released_heads:
+            parts.flow_control.tick(now)
+
+    return (
+        *(Timer(part.tick, part.deadlines) for part in (parts.monitor, parts.leases, parts.policy_runner, parts.decided)),
+        Timer(tick_deferred, admission_deadlines),
+        Timer(tick_flow_control, parts.flow_control.deadlines),
+    )
+
+
 class Pipeline:
     """Runs the loop of one lane. Any thread may use the public members, except `step`."""
 
@@ -97,6 +131,7 @@ class Pipeline:
         """The error that ended the pipeline unexpectedly."""
         self._clock = context.clock
         self._parts = parts
+        self._timers = _timers_of(parts)
         self._requests: deque[Callable[[], None]] = deque()
         self._lock = threading.Lock()  # the pipeline lock: held by the loop, or by the watchdog while an inline handler runs
         self._is_finished = False
@@ -347,32 +382,15 @@ class Pipeline:
         if parts.sends:
             parts.results.collect_sends()
         parts.dead_letters.tick()
-        parts.monitor.tick(now)
-        parts.leases.tick(now)
-        parts.policy_runner.tick(now)
-        parts.decided.tick(now)
-        release_all = parts.admission.is_paused() and not parts.suspension.release_counts()
-        parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
-        # Skip flow control while an ordered message is being released, because `InFlight.settle` also releases the buffered
-        # messages behind it.
-        if not parts.in_flight.released_heads:
-            parts.flow_control.tick(now)
+        for timer in self._timers:
+            timer.tick(now)
 
     def _time_until_due(self) -> float | None:
         """Return the seconds until the next timer, or None if there is none."""
-        parts, admission = self._parts, self._parts.admission
-        # A message that is due but cannot be taken would make the loop spin.
-        can_take = not parts.waker.in_handler and admission.free_slots() > 0 and not admission.is_paused()
-        wake_at = admission.throttle.wake_at if can_take and admission.throttle is not None else None
-        deadlines = (
-            parts.leases.deadlines()
-            + ([] if wake_at is None else [wake_at])
-            + parts.policy_runner.deadlines()
-            + parts.deferred.deadlines(can_take=can_take and wake_at is None)
-            + parts.outage.deadlines()
-            + parts.monitor.deadlines()
-        )
-        deadlines += parts.decided.deadlines() + parts.flow_control.deadlines() + parts.shutdown.deadlines()
+        # Every iteration checks for a stop and calls the history, so these two parts have deadlines but need no timer.
+        deadlines = self._parts.shutdown.deadlines() + self._parts.outage.deadlines()
+        for timer in self._timers:
+            deadlines += timer.deadlines()
         return max(0.0, min(deadlines) - self._clock.monotonic()) if deadlines else None
 
     def _dispatch(self) -> bool:
