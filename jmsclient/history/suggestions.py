@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import os
+from functools import lru_cache
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, printable
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.settings import read_settings
+from jmsclient.settings import CONFIG_VARIABLE, VARIABLES, read_settings
 from jmsclient.system.shell import command_line, quote_argument
 from jmsclient.transport.redaction import HIDDEN, redact
 
@@ -43,8 +44,16 @@ def _url_argument(display_url: str | None, noun: str = "history") -> tuple[str, 
     """Return the quoted URL for a command, and a note for the reader. The URL is empty if the command must use the settings."""
     if display_url is None:
         return "URL", f" with the {noun}'s URL"
-    with suppress(ConfigurationError):
-        configured = read_settings()["history"] or ""
-        if configured != display_url == redact(configured, details=False):  # it has credentials, or options such as `confirm`
-            return "", " in the worker's environment"
+    if _settings_add_details(display_url, os.environ.get(VARIABLES["history"], ""), os.environ.get(CONFIG_VARIABLE, "")):
+        return "", " in the worker's environment"
     return quote_argument(display_url, "URL"), f" with the {noun}'s credentials" if HIDDEN in display_url else ""
+
+
+@lru_cache(maxsize=16)  # every In Doubt message logs a command, and should not read the settings file again
+def _settings_add_details(display_url: str, history_variable: str, config_variable: str) -> bool:
+    """Return whether the settings name this history with credentials, or with options such as `confirm`."""
+    try:
+        configured = read_settings({VARIABLES["history"]: history_variable, CONFIG_VARIABLE: config_variable})["history"] or ""
+    except ConfigurationError:
+        return False
+    return configured != display_url == redact(configured, details=False)
