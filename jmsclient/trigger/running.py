@@ -400,7 +400,7 @@ class RunningTrigger:
             self._disabled = True
             self._freeze()
             unfinished = self._detach_lanes(grace)
-            busy = sum(lane.pipeline.busy for lane in unfinished)
+            busy = sum(lane.pipeline.running_messages for lane in unfinished)
             self._emit("disabled", f"is disabled by {actor}" + (f", {busy} messages are still running" if busy else ""), actor)
             return busy
 

@@ -40,7 +40,7 @@ class Route(Protocol):
     @property
     def flags(self) -> Flags: ...
     @property
-    def parent_flags(self) -> Sequence[Flags]: ...
+    def inherited_pauses(self) -> Sequence[Flags]: ...
     @property
     def production_paused(self) -> bool: ...
     @property
@@ -165,7 +165,7 @@ class Admission:
         if send.broker_session.closing:
             raise IllegalStateError("the session is closed; nothing was sent")
         if route.production_paused:
-            reason = describe_send_pauses((route.flags, *route.parent_flags))
+            reason = describe_send_pauses((route.flags, *route.inherited_pauses))
             raise DestinationPausedError(f"{display_name(route.destination)}: {reason}; nothing was sent; try again after a resume")
         quota = route.quota
         if quota is not None:

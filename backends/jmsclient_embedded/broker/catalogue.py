@@ -130,7 +130,7 @@ class Catalogue:
         dispatch_queue = self._dispatcher.queues.get(name)
         if dispatch_queue is None:
             dispatch_queue = self._dispatcher.queues[name] = DispatchQueue(
-                name, settings, parent_flags=(self._dispatcher.broker_pauses,)
+                name, settings, inherited_pauses=(self._dispatcher.broker_pauses,)
             )
             self._set_startup_pauses(dispatch_queue.flags, settings)
         self._apply_settings(dispatch_queue, [dispatch_queue.queue], settings, quota)

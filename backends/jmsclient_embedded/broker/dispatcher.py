@@ -64,7 +64,7 @@ class Dispatcher:
             settings = self.defaults
             if name == settings.error_destination:  # by default, the error destination has no redelivery limit or time to live
                 settings = replace(settings, redelivery_limit=-1, expiration_policy="discard", time_to_live_override=-1.0)
-            dispatch_queue = self.queues[name] = DispatchQueue(name, settings, parent_flags=(self.broker_pauses,))
+            dispatch_queue = self.queues[name] = DispatchQueue(name, settings, inherited_pauses=(self.broker_pauses,))
             self.on_queue_created(dispatch_queue)
         return dispatch_queue
 

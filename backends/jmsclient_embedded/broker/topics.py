@@ -52,7 +52,7 @@ class TopicRoute:
 
     destination: Topic
     settings: QueueSettings
-    parent_flags: tuple[Flags, ...]
+    inherited_pauses: tuple[Flags, ...]
     flags: Flags = field(default_factory=Flags)
     quota: Quota | None = None
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
@@ -60,12 +60,12 @@ class TopicRoute:
     @property
     def production_paused(self) -> bool:
         """Whether sends are refused, because production or insertion is paused on the topic or the broker."""
-        return any(flags.production or flags.insertion for flags in (self.flags, *self.parent_flags))
+        return any(flags.production or flags.insertion for flags in (self.flags, *self.inherited_pauses))
 
     @property
     def insertion_paused(self) -> bool:
         """Whether sent messages stay invisible, because insertion is paused on the topic or the broker."""
-        return any(flags.insertion for flags in (self.flags, *self.parent_flags))
+        return any(flags.insertion for flags in (self.flags, *self.inherited_pauses))
 
     def queues_for(self, content: Content, origin: object) -> Sequence[DispatchQueue]:
         """Return the queues of the subscriptions that match the message."""
@@ -190,7 +190,7 @@ class Topics:
             queue_name,
             topic.settings,
             destination=topic.destination,
-            parent_flags=(*topic.parent_flags, topic.flags),
+            inherited_pauses=(*topic.inherited_pauses, topic.flags),
             stored=durable,
         )
         subscription = Subscription(

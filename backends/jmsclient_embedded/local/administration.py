@@ -188,7 +188,7 @@ class EmbeddedAdministration(Administration):
             target_queue = self._broker.catalogue.existing(target_destination)
             assert isinstance(target_queue, DispatchQueue)
             if target_queue.production_paused:
-                reason = describe_send_pauses((target_queue.flags, *target_queue.parent_flags))
+                reason = describe_send_pauses((target_queue.flags, *target_queue.inherited_pauses))
                 raise DestinationPausedError(f"{display_name(target_destination)}: {reason}, so nothing can be moved into it")
             return self._remove_messages(
                 dispatch_queues,
@@ -220,7 +220,7 @@ class EmbeddedAdministration(Administration):
     def _require_consumption_paused(self, resolved: Destination, operation: str) -> list[DispatchQueue]:
         catalogue = self._broker.catalogue
         route, dispatch_queues = catalogue.existing(resolved), catalogue.queues_of(resolved)
-        flags = (route.flags, *route.parent_flags)
+        flags = (route.flags, *route.inherited_pauses)
         if not any(pauses.consumption for pauses in flags):
             raise IllegalStateError(
                 f"{operation}: consumption of {display_name(resolved)} is not paused; call pause_consumption first"
@@ -387,7 +387,7 @@ def _message_info(dispatch_queue: DispatchQueue, entry: QueueEntry, wall: float)
 
 
 def _queue_statistics(dispatch_queue: DispatchQueue) -> DestinationStatistics:
-    flags = (dispatch_queue.flags, *dispatch_queue.parent_flags)
+    flags = (dispatch_queue.flags, *dispatch_queue.inherited_pauses)
     return replace(
         dispatch_queue.queue.statistics(),
         consumers_current=len(dispatch_queue.consumers),
@@ -402,7 +402,7 @@ def _queue_statistics(dispatch_queue: DispatchQueue) -> DestinationStatistics:
 def _topic_statistics(topic: TopicRoute) -> DestinationStatistics:
     """Return the statistics of a topic: the sums over its subscriptions, with the topic's own pause flags."""
     subscription_statistics = [_queue_statistics(dispatch_queue) for dispatch_queue in topic.queues]
-    flags = (topic.flags, *topic.parent_flags)
+    flags = (topic.flags, *topic.inherited_pauses)
     sums: dict[str, int] = {
         field.name: sum(getattr(statistics, field.name) for statistics in subscription_statistics)
         for field in fields(DestinationStatistics)

@@ -22,7 +22,7 @@ class DispatchQueue:
 
     Attributes:
         ready_consumers: The consumers that have demand, in the order in which they will be served.
-        parent_flags: The pause flags that also apply: the broker's and, for a subscription, the topic's.
+        inherited_pauses: The pause flags that also apply: the broker's and, for a subscription, the topic's.
         stored: Whether persistent messages are written to the store, if the broker has one.
     """
 
@@ -35,8 +35,8 @@ class DispatchQueue:
         "deleted",
         "destination",
         "flags",
+        "inherited_pauses",
         "is_plain",
-        "parent_flags",
         "queue",
         "ready_consumers",
         "stored",
@@ -48,12 +48,12 @@ class DispatchQueue:
         settings: QueueSettings,
         *,
         destination: Destination | None = None,
-        parent_flags: tuple[Flags, ...] = (),
+        inherited_pauses: tuple[Flags, ...] = (),
         stored: bool = True,
     ) -> None:
         self.queue = MessageQueue(name, settings)
         self.destination = destination or Queue(name)
-        self.parent_flags = parent_flags
+        self.inherited_pauses = inherited_pauses
         self.flags = Flags()
         self.stored = stored
         self.consumers: set[BrokerConsumer] = set()
@@ -84,7 +84,7 @@ class DispatchQueue:
     @property
     def production_paused(self) -> bool:
         """Whether sends are refused, because production or insertion is paused on the queue, its topic or the broker."""
-        return any(flags.production or flags.insertion for flags in (self.flags, *self.parent_flags))
+        return any(flags.production or flags.insertion for flags in (self.flags, *self.inherited_pauses))
 
     @property
     def insertion_paused(self) -> bool:
@@ -100,7 +100,7 @@ class DispatchQueue:
 
         Returns True if consumption just became paused.
         """
-        flags = (self.flags, *self.parent_flags)
+        flags = (self.flags, *self.inherited_pauses)
         insertion = any(pauses.insertion for pauses in flags)
         if insertion is not self.queue.insertion_paused:
             self.queue.pause_insertion(insertion)

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError
 from jmsclient.events import emit, is_event_enabled
@@ -116,6 +117,7 @@ def _timers_of(parts: PipelineParts) -> tuple[Timer, ...]:
     )
 
 
+@forward_deprecated_members
 class Pipeline:
     """Runs the loop of one lane. Any thread may use the public members, except `step`."""
 
@@ -147,7 +149,7 @@ class Pipeline:
         return self._parts.suspension.reason
 
     @property
-    def busy(self) -> int:
+    def running_messages(self) -> int:
         """The number of running messages."""
         return len(self._parts.in_flight.running)
 

@@ -286,7 +286,7 @@ def test_key_order_is_kept_across_suspension_and_restart(
     texts = [f"{key}{number}" for number in range(4) for key in "ab"]
     with worker:
         send_orders(texts)
-        wait_until(lambda: worker.triggers[Q].state == "suspended" and not worker.triggers[Q].pipeline.busy)
+        wait_until(lambda: worker.triggers[Q].state == "suspended" and not worker.triggers[Q].pipeline.running_messages)
         assert ran.done == []
     with worker:
         wait_until(lambda: len(ran.done) == 8)
