@@ -55,6 +55,7 @@ class WorkBatch:
         for item in self.items:
             if item.token in errors:
                 item.call = CallRecord()
+                item.call.context = self.call.context
                 item.call.fail(errors[item.token])
                 jobs.append(item)
                 continue

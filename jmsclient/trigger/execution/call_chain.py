@@ -1,4 +1,5 @@
-"""Wraps handler calls in middleware (innermost), the log context, a copy of the context variables and the timeout (outermost).
+"""Wraps handler calls in middleware (innermost), a Sentry scope, the log context, a copy of the context variables and the
+timeout (outermost).
 
 Unused layers are omitted. An async call gets its copy of the variables from its task.
 """
@@ -15,6 +16,7 @@ from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
 from jmsclient.trigger.execution.middleware_chain import MiddlewareChain
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
+from jmsclient.trigger.state.sentry import ContextKeeper, SentryScope, active_sentry
 
 Execute = Callable[[Job], None]
 ExecuteAsync = Callable[[Job], Awaitable[None]]
@@ -23,8 +25,8 @@ ExecuteAsync = Callable[[Job], Awaitable[None]]
 class CallChain:
     """Holds the wrapped `execute` and `execute_async`, which the handler threads and the event loop call.
 
-    Tracing and the log context can be switched on while a trigger runs. `tracer` and `log_context` are the settings that the chain
-    was built for: call `rebuild` if they differ from those of `instruments`.
+    Tracing, the log context and Sentry can be switched on while a trigger runs. `tracer`, `log_context` and `sentry` are the
+    settings that the chain was built for: call `rebuild` if they are no longer current.
     """
 
     execute: Execute
@@ -46,13 +48,19 @@ class CallChain:
         self.rebuild()
 
     def rebuild(self) -> None:
-        """Build `execute` and `execute_async` for the current tracing and log context settings."""
-        self.tracer, self.log_context = instruments.tracer, instruments.log_context
+        """Build `execute` and `execute_async` for the current settings."""
+        self.tracer, self.log_context, self.sentry = instruments.tracer, instruments.log_context, active_sentry()
         execute, execute_async = self._innermost
+        if self.sentry is not None:
+            keeper = ContextKeeper(execute, execute_async)
+            execute, execute_async = keeper.execute, keeper.execute_async
         tracing = () if self.tracer is None else (TracingMiddleware(self._peer),)
         if middleware := (*tracing, *self._declaration.middleware):
             chain = MiddlewareChain(self._declaration, middleware, execute, execute_async)
             execute, execute_async = chain.execute, chain.execute_async
+        if self.sentry is not None:
+            scope = SentryScope(self.sentry, self._declaration.name, execute, execute_async)
+            execute, execute_async = scope.execute, scope.execute_async
         if self.log_context:
             context = LogContext(self._declaration.name, execute, execute_async)
             execute, execute_async = context.execute, context.execute_async

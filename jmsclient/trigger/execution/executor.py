@@ -55,6 +55,7 @@ from jmsclient.trigger.state.call_record import (
     CallRecord,
     SharedCallRecord,
 )
+from jmsclient.trigger.state.sentry import active_sentry
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 Send = Callable[[CallRecord, Sequence[WorkItem]], None]
@@ -209,7 +210,11 @@ class HandlerExecutor:
         Resolver calls are already jobs, and are returned unchanged.
         """
         chain = self._chain
-        if instruments.tracer is not chain.tracer or instruments.log_context is not chain.log_context:
+        if (
+            instruments.tracer is not chain.tracer
+            or instruments.log_context is not chain.log_context
+            or active_sentry() is not chain.sentry
+        ):
             chain.rebuild()
         size, new_record = self._declaration.batch, self._new_record
         jobs: Sequence[Job] = ready

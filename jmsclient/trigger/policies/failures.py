@@ -37,6 +37,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
 from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.publication import SendInDoubtError
+from jmsclient.trigger.state.sentry import report_failure
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -169,6 +170,7 @@ class FailurePolicy:
         retry = declaration.retry
         if retry is None or not self._retries_left(item):
             if not in_flight.stopping:
+                report_failure(declaration.name, item, error)
                 self._suspend(describe_error(error))
             return (yield from self._disposal.postpone(item, error))
         redeliverable = self._is_redeliverable(item)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import threading
 from asyncio import Task
 from collections.abc import Mapping, Sequence
+from contextvars import Context
 from enum import StrEnum, auto
 from functools import cached_property
 from types import MappingProxyType
@@ -112,6 +113,8 @@ class CallRecord:
     thread: int = 0
     """The id of the thread that runs the handler, or its event loop."""
     task: Task[Any] | None = None
+    context: Context | None = None
+    """The call's context variables, in which its failure is reported. They are kept only if Sentry is active."""
 
     def advance(self, state: CallState) -> None:
         """Move to the next state. Raises IllegalStateError if `TRANSITIONS` forbids it, as it does after a timeout."""

@@ -28,6 +28,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
 from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY, unclaimed_completion
 from jmsclient.trigger.state.lane_group import CopyWaiters
+from jmsclient.trigger.state.sentry import report_failure
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
 
 FLUSH_TIMEOUT = 5.0
@@ -426,26 +427,42 @@ class InFlight:
         **fields: Any,
     ) -> None:
         """Emit an event about a message. The log line names the trigger and the message, followed by `text`. `fields` are added to
-        the event.
+        the event. An `error` at the level ERROR also goes to Sentry.
         """
-        if is_event_enabled("trigger", level):
-            if name in _METRIC_EVENTS and self._context.declaration.join is None:
-                fields["destination"] = self._context.declaration.destination.address
-            if name in ("retrying", "handler_failed") and item.started:
-                fields["seconds"] = round(self._context.clock.monotonic() - item.started, 6)
-            emit(
-                "trigger",
-                name,
-                f"trigger {display_name(self._context.declaration.name)!r}: message {item.id or item.message.message_id} {text}",
-                level=level,
-                trigger=self._context.declaration.name,
-                message_id=item.message.message_id,
-                id=item.id,
-                delivery_count=item.arrival.delivery_count,
-                attempt=item.attempt,
-                error_type=type(error).__name__ if error else None,
-                exception=error if level >= logging.ERROR else None,
-                answer=answer,
-                by=by,
-                **fields,
-            )
+        if error is not None and level >= logging.ERROR:
+            log = partial(self._log, name, item, level, text, error, answer, by, fields)
+            report_failure(self._context.declaration.name, item, error, log)
+        elif is_event_enabled("trigger", level):
+            self._log(name, item, level, text, error, answer, by, fields)
+
+    def _log(
+        self,
+        name: str,
+        item: WorkItem,
+        level: int,
+        text: str,
+        error: BaseException | None,
+        answer: str | None,
+        by: str | None,
+        fields: dict[str, Any],
+    ) -> None:
+        if name in _METRIC_EVENTS and self._context.declaration.join is None:
+            fields["destination"] = self._context.declaration.destination.address
+        if name in ("retrying", "handler_failed") and item.started:
+            fields["seconds"] = round(self._context.clock.monotonic() - item.started, 6)
+        emit(
+            "trigger",
+            name,
+            f"trigger {display_name(self._context.declaration.name)!r}: message {item.id or item.message.message_id} {text}",
+            level=level,
+            trigger=self._context.declaration.name,
+            message_id=item.message.message_id,
+            id=item.id,
+            delivery_count=item.arrival.delivery_count,
+            attempt=item.attempt,
+            error_type=type(error).__name__ if error else None,
+            exception=error if level >= logging.ERROR else None,
+            answer=answer,
+            by=by,
+            **fields,
+        )
