@@ -12,7 +12,16 @@ from typing import NamedTuple
 
 from jmsclient.clock import Clock
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
-from jmsclient.history.outbox import BATCH_MESSAGES, DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.outbox import (
+    BATCH_MESSAGES,
+    DelayedMessage,
+    EnvelopeSearch,
+    OutboxBacklog,
+    OutboxQueue,
+    OutboxStore,
+    RefusedMessage,
+    Row,
+)
 
 
 class _Record(NamedTuple):
@@ -161,6 +170,29 @@ class MemoryOutbox(OutboxStore):
         for records in (state.refused, *state.held.values()):
             for position in records.keys() & envelopes.keys():
                 records[position] = records[position]._replace(envelope=envelopes[position])
+
+    def delete_held(self, queue: OutboxQueue, positions: Sequence[int]) -> int:
+        with self._lock:
+            return self._delete_held(self._queues.get(queue, _Queue()), set(positions))
+
+    @staticmethod
+    def _delete_held(state: _Queue, positions: set[int]) -> int:
+        return len([records.pop(position) for records in state.held.values() for position in positions.intersection(records)])
+
+    def cancel(self, search: EnvelopeSearch) -> bool:
+        with self._lock:
+            return self._cancel(search)
+
+    def _cancel(self, search: EnvelopeSearch) -> bool:
+        cancelled = False
+        for trigger, heap in list(self._delayed.items()):
+            kept = [item for item in heap if not (search.text in item[2].envelope and search.matches(item[2].envelope))]
+            if len(kept) < len(heap):
+                heap[:], cancelled = kept, True
+                heapq.heapify(heap)
+            if not heap:
+                del self._delayed[trigger]
+        return cancelled
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         with self._lock:

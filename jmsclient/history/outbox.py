@@ -11,7 +11,7 @@ The caller supplies the time, so that a test's clock applies to every store.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -73,6 +73,13 @@ class DelayedMessage:
     key: str
     envelope: bytes
     due: float
+
+
+class EnvelopeSearch(NamedTuple):
+    """Selects the envelopes that `matches` accepts. They all contain `text`, so a server can filter by it first."""
+
+    text: bytes
+    matches: Callable[[bytes], bool]
 
 
 class OutboxStore(ABC):
@@ -141,6 +148,17 @@ class OutboxStore(ABC):
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
         """Replace the envelopes at these positions in one step. Only refused and held messages are changed."""
         raise UnsupportedFeatureError(f"{type(self).__name__} cannot change a message's destination")
+
+    def delete_held(self, queue: OutboxQueue, positions: Sequence[int]) -> int:
+        """Delete the messages at these positions if they are still held. Return their number."""
+        raise UnsupportedFeatureError(f"{type(self).__name__} cannot delete held messages: it does not implement delete_held()")
+
+    def cancel(self, search: EnvelopeSearch) -> bool:
+        """Delete the matching delayed messages of all triggers. Return whether there were any, and none was released meanwhile.
+
+        A concurrent `release_due` must not release a message that this call deletes.
+        """
+        raise UnsupportedFeatureError(f"{type(self).__name__} cannot cancel a delayed message: it does not implement cancel()")
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         """Return the earliest due time of each member of `triggers` that has delayed messages. Cheap enough to poll."""

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypedDict
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
-from jmsclient.errors import InvalidDestinationError, MessageFormatError
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.contract import MAX_ID_BYTES
-from jmsclient.history.outbox import LATEST_DUE, Row
+from jmsclient.history.outbox import LATEST_DUE, EnvelopeSearch, Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
@@ -130,6 +131,22 @@ def redirected(envelope: bytes, target: Destination) -> bytes:
 def read(envelope: bytes) -> EnvelopeContent:
     """Decode a stored message. Raises MessageFormatError."""
     return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTE_PREFIX) else envelope)
+
+
+def uuid_search(uuid: str | UUID) -> EnvelopeSearch:
+    """Return the search for the stored messages with this `uuid` property. Raises ConfigurationError."""
+    if not isinstance(uuid, str | UUID) or not uuid:
+        raise ConfigurationError(f"uuid={uuid!r}: expected the text that sending the message returned")
+    wanted = str(uuid)
+
+    def matches(envelope: bytes) -> bool:
+        with suppress(MessageFormatError):
+            return str(read(envelope).properties().get("uuid")) == wanted
+        return False
+
+    # The property may be a number, which the envelope holds without quotes.
+    text = wanted if re.fullmatch(r"[-+.e0-9]+", wanted) else f'"uuid":{json.dumps(wanted, ensure_ascii=False)}'
+    return EnvelopeSearch(text.encode("utf-8", "surrogatepass"), matches)
 
 
 def from_record(envelope: bytes, now: float) -> PlainContent:

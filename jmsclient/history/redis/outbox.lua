@@ -156,6 +156,34 @@ function operations.rewrite()
   end
 end
 
+-- Arguments: positions. Returns the number of messages deleted.
+function operations.delete_held()
+  local deleted = 0
+  for index = 3, #ARGV do
+    deleted = deleted + call('ZREMRANGEBYSCORE', held, ARGV[index], ARGV[index])
+    call('ZREM', held_index, ARGV[index])
+  end
+  return deleted
+end
+
+-- Arguments: the latest due time to search, a text, and the page size. Returns the first argument for the next page (empty after
+-- the last), and the records that contain the text. Pages end between due times, because ranks shift while messages come and go.
+function operations.find_delayed()
+  local last = call('ZREVRANGEBYSCORE', delayed, ARGV[3], '-inf', 'WITHSCORES', 'LIMIT', ARGV[5], 1)[2]
+  local result = {last and '(' .. last or ''}
+  for _, record in ipairs(call('ZREVRANGEBYSCORE', delayed, ARGV[3], last or '-inf')) do
+    if string.find(record, ARGV[4], 1, true) then result[#result + 1] = record end
+  end
+  return result
+end
+
+-- Argument: a record. Returns 1 if it was still delayed.
+function operations.cancel()
+  local deleted = call('ZREM', delayed, ARGV[3])
+  if call('EXISTS', delayed) == 0 then call('SREM', delayed_destinations, ARGV[2]) end
+  return deleted
+end
+
 function operations.count_delayed()
   local result = {}
   for _, destination in ipairs(call('SMEMBERS', delayed_destinations)) do

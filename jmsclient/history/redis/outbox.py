@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from jmsclient.history.outbox import (
     BATCH_BYTES,
     BATCH_MESSAGES,
     DelayedMessage,
+    EnvelopeSearch,
     OutboxBacklog,
     OutboxQueue,
     OutboxStore,
@@ -91,6 +92,14 @@ class RedisOutbox(OutboxStore):
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
         self._run("rewrite", queue, *chain.from_iterable(envelopes.items()))
 
+    def delete_held(self, queue: OutboxQueue, positions: Sequence[int]) -> int:
+        return int(self._run("delete_held", queue, *positions))
+
+    def cancel(self, search: EnvelopeSearch) -> bool:
+        queues = [OutboxQueue(trigger, destination) for trigger in self.triggers() for destination in self.count_delayed(trigger)]
+        found = [(queue, record) for queue in queues for record in self._find_delayed(queue, search)]
+        return 0 < sum(self._run("cancel", queue, record) for queue, record in found) == len(found)
+
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: min(due for _, due in counts.values()) for trigger in triggers if (counts := self.count_delayed(trigger))}
 
@@ -111,6 +120,13 @@ class RedisOutbox(OutboxStore):
             unquote(destination, errors="surrogatepass"): (count, float(due) / 1e6)
             for destination, count, due in self._run("count_delayed", OutboxQueue(trigger, ""))
         }
+
+    def _find_delayed(self, queue: OutboxQueue, search: EnvelopeSearch) -> Iterator[bytes]:
+        """Yield the matching records. Each call reads one page, so that the server stays responsive."""
+        cursor = b"+inf"
+        while cursor:
+            cursor, *records = self._run("find_delayed", queue, cursor, search.text, BATCH_MESSAGES)
+            yield from (record for record in records if search.matches(record.partition(b"\n")[2]))
 
     def _triggers_by_namespace(self, prefix: str) -> dict[str, set[str]]:
         """Find the triggers that have queued or delayed messages under a key prefix."""

@@ -56,6 +56,7 @@ class Dialect(ABC, Generic[D]):
     """The monitor of a handler's transaction, or None if there is no server to wait for."""
     writer: RowWriter = WRITER
     post_notice: str = POST_NOTICE
+    position_in_envelope = "instr(envelope, ?)"
 
     # -- tables -------------------------------------------------------------------------------------------------------
 
@@ -223,6 +224,10 @@ class Dialect(ABC, Generic[D]):
     def lease_queue(self, driver: D, key: Sequence[str], owner: str, now: float, until: float) -> bool:
         """Lease a locked queue. Return False if another owner has the lease."""
         return bool(driver.execute(_LEASE, (*key, owner, until, now)).count)
+
+    def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
+        """Return the statements that share a trigger's `lock_queue`, and then delete its message with these ORDER_COLUMNS."""
+        return [("DELETE FROM jmsclient_outbox WHERE id = ?", row[-1:])]
 
     def prefer_indexes(self, driver: D) -> None:
         """Prepare a transaction that has not called `lock_queue` for `run_indexed`."""

@@ -57,7 +57,7 @@ class Driver(ABC):
     begin_statement = "BEGIN"
     ended_advice = ""
     """The text to append to the error about a handler that has ended its transaction."""
-    execute_async: Callable[[Any, str, Sequence[Any]], Awaitable[None]] | None = None
+    execute_async: Callable[[Any, str, Sequence[Any]], Awaitable[Result]] | None = None
     """Runs a statement on an application's async connection, if the package has those too."""
     rolls_back_on_outage = False
     """Whether the server may end a transaction by itself when a statement fails with one of the `outages`."""

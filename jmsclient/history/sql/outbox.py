@@ -5,18 +5,20 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import accumulate
 from typing import Any
 from urllib.parse import quote, unquote
 
+from jmsclient.concurrency.steps import run_steps
 from jmsclient.errors import ConfigurationError, HistorySetupError, JmsClientError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.outbox import (
     BATCH_BYTES,
     BATCH_MESSAGES,
     DelayedMessage,
+    EnvelopeSearch,
     OutboxBacklog,
     OutboxQueue,
     OutboxStore,
@@ -24,7 +26,7 @@ from jmsclient.history.outbox import (
     Row,
 )
 from jmsclient.history.sql import tables
-from jmsclient.history.sql.dialect import dialect_named, dialect_of
+from jmsclient.history.sql.dialect import Dialect, Write, dialect_named, dialect_of
 from jmsclient.history.sql.drivers import Driver, Result, Transaction, driver_of, history_errors
 from jmsclient.history.sql.statements import KEY_INDEX, ORDER_INDEX
 
@@ -75,6 +77,18 @@ def row_values(namespace: str, trigger: str, message: Outgoing) -> tuple[Any, ..
     """Return a message's values for `COLUMNS`."""
     state = _delayed_state(message.due) if isinstance(message, DelayedOutgoing) else "waiting"
     return _escape(namespace), _escape(trigger), _escape(message.destination), message.key, message.envelope, time.time(), state
+
+
+def cancel_steps(dialect: Dialect[Any], namespace: str, search: EnvelopeSearch) -> Generator[Write, Result, bool]:
+    """Yield the statements of `OutboxStore.cancel` and receive their results, so that any connection can run them."""
+    select = "SELECT envelope, namespace, trigger_id, state, destination, id FROM jmsclient_outbox WHERE namespace = ?"
+    result = yield f"{select} AND {_IS_DELAYED} AND {dialect.position_in_envelope} > 0", (_escape(namespace), search.text)
+    found, deleted = [row[1:] for row in result.rows if search.matches(bytes(row[0]))], 0
+    for row in found:
+        for statement in dialect.cancel_delayed(row):
+            result = yield statement
+        deleted += result.count
+    return 0 < deleted == len(found)
 
 
 class SqlOutbox(OutboxStore):
@@ -202,6 +216,17 @@ class SqlOutbox(OutboxStore):
         with self._writing_to(key) as driver:
             for position, envelope in envelopes.items():
                 _run_indexed(driver, update, (envelope, *key, position))
+
+    def delete_held(self, queue: OutboxQueue, positions: Sequence[int]) -> int:
+        delete = f"DELETE FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = 'held' AND {_id_condition(positions)}"
+        with self._writing_to(key := self._key(*queue)) as driver:
+            return _run_indexed(driver, delete, key).count
+
+    def cancel(self, search: EnvelopeSearch) -> bool:
+        if not self._exists():
+            return False
+        with self._writing() as driver:
+            return run_steps(cancel_steps(dialect_of(driver), self._namespace, search), driver.execute)
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: _due_time(state) for trigger, state in self._by_trigger(_FIRST_DELAYED_STATE, triggers).items()}

@@ -286,6 +286,12 @@ class MysqlDialect(Dialect[MysqlDriver]):
         driver.execute(f"UPDATE jmsclient_outbox_leases SET owner = ?, lease_until = ? WHERE {_QUEUE}", (owner, until, *key))
         return True
 
+    def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
+        # The join takes the shared lock again, for a connection that commits each statement.
+        delete = "DELETE o FROM jmsclient_outbox_leases AS l STRAIGHT_JOIN jmsclient_outbox AS o ON o.id = ?"
+        lock = "INSERT IGNORE INTO jmsclient_outbox_leases VALUES (?, ?, x'', x'', 0)"
+        return [(lock, row[:2]), (f"{delete} WHERE (l.namespace, l.trigger_id, l.destination) = (?, ?, x'')", (row[-1], *row[:2]))]
+
     def run_indexed(self, driver: MysqlDriver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
         if statement.startswith("SELECT"):
             return driver.execute(statement.replace("jmsclient_outbox ", f"jmsclient_outbox FORCE INDEX ({index}) "), values)

@@ -52,6 +52,7 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     has_predicate_locks = True
     monitor = PostgresqlMonitor
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
+    position_in_envelope = "position(? IN envelope)"
 
     def history_schema(self) -> list[str]:
         return statements.history_schema("BYTEA")
@@ -190,6 +191,10 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
 
     def lock_queue(self, driver: PostgresqlDriver, key: Sequence[str]) -> None:
         driver.execute(f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
+
+    def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
+        lock = "SELECT true FROM pg_advisory_xact_lock_shared(hashtextextended(?, 5065))"
+        return [(f"DELETE FROM jmsclient_outbox WHERE {ORDER_COLUMNS} = (?, ?, ?, ?, ?) AND ({lock})", (*row, " ".join(row[:2])))]
 
     def prefer_indexes(self, driver: PostgresqlDriver) -> None:
         driver.execute(_FORCE_INDEX)

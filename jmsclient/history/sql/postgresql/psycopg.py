@@ -53,9 +53,10 @@ class PsycopgDriver(PostgresqlDriver):
         return self._execute_with(self.connection, statement.replace("?", "%s"), values, **settings)
 
     @staticmethod
-    async def execute_async(connection: Any, statement: str, values: Sequence[Any]) -> None:
-        async with psycopg.AsyncCursor(connection) as cursor:
+    async def execute_async(connection: Any, statement: str, values: Sequence[Any]) -> Result:
+        async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
             await cursor.execute(statement.replace("?", "%s"), values, prepare=False)
+            return Result(await cursor.fetchall() if cursor.description else (), cursor.rowcount)
 
     def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
         self._join_transaction()
