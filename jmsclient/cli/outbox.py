@@ -1,4 +1,4 @@
-"""`jmsclient outbox`: runs a relay, shows the backlog, and inspects, retries or drops refused messages."""
+"""`jmsclient outbox`: runs a relay, shows the backlog, cancels delayed messages, and repairs refused ones."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue,
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
 from jmsclient.operations.console.text import format_duration, pluralize
-from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in
+from jmsclient.operations.refused_messages import Refusal, delete_held, held_behind, oldest_refusal_time, redirect, refusals_in
 from jmsclient.outbox.application import open_database
-from jmsclient.outbox.records import is_addressed_to, plain_address, read
+from jmsclient.outbox.records import destination_of, is_addressed_to, plain_address, read, uuid_search
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
 from jmsclient.transport.redaction import redact
@@ -151,6 +151,24 @@ def show_refused(database: str | None, namespace: str, uuid: str, form: str) -> 
         print_fields({name: row.pop(name) or None for name in _REFUSAL_COLUMNS} | row)
 
 
+@outbox.command("cancel")
+@click.argument("uuids", metavar="UUID...", nargs=-1, required=True)
+@_store_options
+def cancel_delayed(database: str | None, namespace: str, uuids: tuple[str, ...]) -> int:
+    """Delete delayed messages, so that they are never sent. Exits with 1 if it is too late for one."""
+    searches, missed = {uuid: uuid_search(uuid) for uuid in uuids}, False
+    with _open_outbox(database, namespace) as store:
+        for uuid, search in searches.items():
+            if store.cancel(search):
+                echo(f"{uuid} cancelled")
+            else:
+                missed = True
+                echo(f"{uuid} not cancelled: it is too late, or no delayed message in namespace {namespace} has this uuid")
+        if missed:
+            _print_other_namespaces(store)
+    return int(missed)
+
+
 def _selection_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the arguments and options that `retry` and `drop` share."""
     for option in (
@@ -167,6 +185,7 @@ def _selection_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @outbox.command("retry")
 @_selection_options
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
+@click.option("--yes", is_flag=True, expose_value=False, help="Has no effect, because retry asks no question.")
 def retry_refused(
     database: str | None,
     namespace: str,
@@ -203,6 +222,7 @@ def retry_refused(
 
 @outbox.command("drop")
 @_selection_options
+@click.option("--held", type=click.Choice(["drop", "send"]), help="What to do with all messages that are held behind them.")
 @click.option("--yes", is_flag=True, help="With --all: do not ask for confirmation.")
 def drop_refused(
     database: str | None,
@@ -212,19 +232,35 @@ def drop_refused(
     everything: bool,
     destination: str | None,
     trigger: str | None,
+    held: str | None,
     yes: bool,
 ) -> None:
-    """Delete refused messages, and send those held behind them."""
+    """Delete refused messages, and send those held behind them.
+
+    With --all, the held messages that would be refused for the same reason are deleted too, unless you give --held send.
+    """
     _check_selection(uuids, everything=everything)
     with _open_outbox(database, namespace) as store:
         selected = _select(store, uuids, destination, trigger)
+        followers = held_behind(selected) if held == "drop" or (everything and held is None) else []
+        doomed = [(refusal, row) for refusal, row in followers if held == "drop" or refusal.applies_to(row)]
+        if doomed:
+            echo(
+                f"this includes {pluralize(len(doomed), 'held message')} that the broker has not seen and might accept; "
+                "--held send keeps such messages",
+                err=True,
+            )
         if selected and everything and not yes:
             counts = Counter(display_name(refusal.destination) for refusal in selected)
+            counts.update(display_name(destination_of(refusal.stored.queue.destination, row)) for refusal, row in doomed)
             echo(*(f"{count} for {name}" for name, count in counts.most_common()), err=True)
-            click.confirm(f"Delete {pluralize(len(selected), 'message')} permanently?", abort=True, err=True)
+            click.confirm(f"Delete {pluralize(counts.total(), 'message')} permanently?", abort=True, err=True)
+        deleted = delete_held(doomed)  # first, because dropping a refused message releases them
         for refusal in Progress("deleting", len(selected)).track(selected):
             refusal.resolve(retry=False)
-    echo(f"{len(selected)} dropped")
+    echo(f"{len(selected) + deleted} dropped" + (f", including {deleted} held" if deleted else ""))
+    if released := len(followers) - deleted:
+        echo(f"{pluralize(released, 'held message')} queued again, which the broker may accept", err=True)
 
 
 def _check_selection(uuids: tuple[str, ...], *, everything: bool) -> None:

@@ -5,6 +5,7 @@ A redirected message keeps its position in its outbox queue, so the messages wit
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,11 +13,14 @@ from functools import cached_property
 
 from jmsclient.destination import Destination
 from jmsclient.errors import MessageFormatError
-from jmsclient.history.contract import NO_LIMIT
-from jmsclient.history.outbox import OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.contract import NO_LIMIT, new_token
+from jmsclient.history.outbox import BATCH_MESSAGES, OutboxQueue, OutboxStore, RefusedMessage, Row
 from jmsclient.message import Message
 from jmsclient.operations.browse import properties_of, valid_timestamp
 from jmsclient.outbox.records import destination_of, read, redirected
+
+_ABOUT_SIZE = re.compile(r"too (large|big|long)|\b(size|bytes|MAXMSGL|send less)\b", re.IGNORECASE)
+"""The words by which the backends' reasons report a message that is too large."""
 
 
 @dataclass(frozen=True)
@@ -47,6 +51,16 @@ class Refusal:
     def stored_at(self) -> float | None:
         """The Unix time at which the application stored the message, if it is known."""
         return None if self.message is None else valid_timestamp(self.message.timestamp)
+
+    def applies_to(self, row: Row) -> bool:
+        """Return whether the broker's reason for this refusal also holds for a message that is held behind it."""
+        if self.message is None or destination_of(self.stored.queue.destination, row) != self.destination:
+            return False
+        if not _ABOUT_SIZE.search(self.stored.reason):
+            return True
+        with suppress(MessageFormatError):
+            return read(row[2]).size >= self.message.content.size
+        return False
 
     def resolve(self, *, retry: bool) -> None:
         """Queue the message again or delete it, and release the messages that are held behind it."""
@@ -88,6 +102,36 @@ def redirect(refusals: Iterable[Refusal], target: Destination) -> Iterator[tuple
                 envelopes[position] = redirected(envelope, target)
         store.rewrite(stored.queue, envelopes)
         yield refusal, len(envelopes) - 1
+
+
+def held_behind(refusals: Iterable[Refusal]) -> list[tuple[Refusal, Row]]:
+    """Return each held message with the one of these refusals that holds it back."""
+    by_queue: dict[tuple[OutboxStore, OutboxQueue], dict[str, Refusal]] = {}
+    for refusal in refusals:
+        by_queue.setdefault((refusal.store, refusal.stored.queue), {})[refusal.stored.key] = refusal
+    return [(by_key[row[1]], row) for where, by_key in by_queue.items() for row in _all_held(*where) if row[1] in by_key]
+
+
+def delete_held(held: Iterable[tuple[Refusal, Row]]) -> int:
+    """Delete those of the messages from `held_behind` that are still held. Return their number."""
+    by_queue: dict[tuple[OutboxStore, OutboxQueue], list[int]] = {}
+    for refusal, (position, _, _) in held:
+        by_queue.setdefault((refusal.store, refusal.stored.queue), []).append(position)
+    return sum(
+        store.delete_held(queue, positions[start : start + BATCH_MESSAGES])
+        for (store, queue), positions in by_queue.items()
+        for start in range(0, len(positions), BATCH_MESSAGES)
+    )
+
+
+def _all_held(store: OutboxStore, queue: OutboxQueue) -> list[Row]:
+    """List the held messages, after holding those that a stopped relay has left waiting behind a refused one."""
+    owner, before = new_token(), None
+    while (counts := [item.held for item in store.backlog(queue.trigger) if item.destination == queue.destination]) != before:
+        before = counts
+        store.take(queue, owner, 0.0)
+        store.settle(queue, owner, [], {})
+    return store.held(queue)
 
 
 def _held_by_key_and_destination(store: OutboxStore, queue: OutboxQueue) -> dict[tuple[str, str], list[Row]]:

@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Self, Unpack
+from uuid import UUID
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.coroutines import coroutine_function
@@ -20,9 +21,9 @@ from jmsclient.history.sql.sqlite.file import APPLICATION_ID
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import check_key_part
-from jmsclient.outbox.records import MessageOptions, new_content, to_record
+from jmsclient.outbox import writer
+from jmsclient.outbox.records import MessageOptions, new_content, to_record, uuid_search
 from jmsclient.outbox.relay import NO_BROKER, Relay
-from jmsclient.outbox.writer import insert, insert_async
 from jmsclient.settings import read_settings
 
 _clocks: list[Clock] = [SYSTEM_CLOCK]
@@ -85,7 +86,7 @@ class Outbox:
             MessageFormatError: No message can carry the body or a property.
         """
         uuid, values = self._row(destination, body, key, options)
-        insert(connection, values)
+        writer.insert(connection, values)
         return uuid
 
     @coroutine_function
@@ -116,10 +117,41 @@ class Outbox:
         uuid, values = self._row(destination, body, key, options)
 
         async def store() -> str:
-            await insert_async(connection, values)
+            await writer.insert_async(connection, values)
             return uuid
 
         return store()
+
+    def cancel(self, uuid: str | UUID, *, connection: Any) -> bool:
+        """Delete a delayed message in the caller's transaction. End the transaction soon, because a relay may wait for it.
+
+        Args:
+            uuid: The id that sending returned. A trigger with the same database and namespace may have sent the message.
+            connection: As for `send`.
+
+        Returns:
+            True if the message will never be sent, provided that the transaction commits. False if it is too late, or the
+                transaction sees no delayed message with this id.
+
+        Raises:
+            ConfigurationError: An argument is invalid, or the tables are missing. Other database errors pass unchanged.
+        """
+        return writer.cancel(connection, self.namespace, uuid_search(uuid))
+
+    async def cancel_async(self, uuid: str | UUID, *, connection: Any) -> bool:
+        """Delete a delayed message in the caller's async transaction, like `cancel`.
+
+        Args:
+            uuid: The id that sending returned.
+            connection: As for `send_async`.
+
+        Returns:
+            Whether the message was cancelled in time.
+
+        Raises:
+            JmsClientError: As for `cancel`.
+        """
+        return await writer.cancel_async(connection, self.namespace, uuid_search(uuid))
 
     def create_tables(self) -> None:
         """Create missing tables, as a relay does when it starts.

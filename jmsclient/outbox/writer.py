@@ -27,22 +27,22 @@ Statements = Callable[[Dialect[Any]], Generator[Write, Result, T]]
 
 def insert(connection: Any, values: Sequence[Any]) -> None:
     """Insert a row on a blocking connection or session."""
-    _run(connection, partial(_insert_steps, values), "send")
+    _run(connection, partial(_insert_steps, values), "outbox.send")
 
 
 async def insert_async(connection: Any, values: Sequence[Any]) -> None:
     """Insert a row on an asynchronous connection or session."""
-    await _run_async(connection, partial(_insert_steps, values), "send")
+    await _run_async(connection, partial(_insert_steps, values), "outbox.send")
 
 
-def cancel(connection: Any, namespace: str, search: EnvelopeSearch) -> bool:
+def cancel(connection: Any, namespace: str, search: EnvelopeSearch, call: str = "outbox.cancel") -> bool:
     """Delete delayed messages as `OutboxStore.cancel` does, on a blocking connection or session."""
-    return _run(connection, lambda dialect: cancel_steps(dialect, namespace, search), "cancel")
+    return _run(connection, lambda dialect: cancel_steps(dialect, namespace, search), call)
 
 
-async def cancel_async(connection: Any, namespace: str, search: EnvelopeSearch) -> bool:
+async def cancel_async(connection: Any, namespace: str, search: EnvelopeSearch, call: str = "outbox.cancel") -> bool:
     """Delete delayed messages as `OutboxStore.cancel` does, on an asynchronous connection or session."""
-    return await _run_async(connection, lambda dialect: cancel_steps(dialect, namespace, search), "cancel")
+    return await _run_async(connection, lambda dialect: cancel_steps(dialect, namespace, search), call)
 
 
 def _insert_steps(values: Sequence[Any], _: Dialect[Any]) -> Generator[Write, Result, None]:
@@ -51,7 +51,7 @@ def _insert_steps(values: Sequence[Any], _: Dialect[Any]) -> Generator[Write, Re
 
 def _run(connection: Any, statements: Statements[T], call: str) -> T:
     if _is_async(connection):
-        raise ConfigurationError(f"connection=<{type(connection).__name__}> is asynchronous: use `await outbox.{call}_async(…)`")
+        raise ConfigurationError(f"connection=<{type(connection).__name__}> is asynchronous: use `await {call}_async(…)`")
     with _explain_errors():
         if _belongs_to("sqlalchemy", connection) and hasattr(connection, "execute"):
             return _run_with_sqlalchemy(connection, statements)
@@ -75,7 +75,7 @@ async def _run_async(connection: Any, statements: Statements[T], call: str) -> T
             return await run_steps_async(statements(dialect_named(driver.database)), partial(driver.execute_async, connection))
         raise ConfigurationError(
             f"connection=<{type(connection).__name__}>: expected a SQLAlchemy AsyncSession or AsyncConnection, "
-            f"or a psycopg AsyncConnection; use outbox.{call}(…) with a blocking one"
+            f"or a psycopg AsyncConnection; use {call}(…) with a blocking one"
         )
 
 
@@ -91,7 +91,7 @@ def _run_with_sqlalchemy(target: Any, statements: Statements[T]) -> T:
             result = connection.exec_driver_sql(rendered)
         else:
             parameters = {f"value{number}": value for number, value in enumerate(values)}
-            runner = target if statement.startswith(INSERT) else connection
+            runner = target if statement.startswith(INSERT) else connection  # a session could route a query to a replica
             result = runner.execute(_sqlalchemy_text(statement), parameters)
         return Result(result.all() if result.returns_rows else (), result.rowcount)
 

@@ -6,20 +6,23 @@ from _thread import get_ident
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Self, Unpack
+from uuid import UUID, uuid4
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_names
 from jmsclient.destination import Destination, parse_destination
-from jmsclient.errors import IllegalStateError
+from jmsclient.errors import ConfigurationError, IllegalStateError
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.entries import Entry, Status
+from jmsclient.history.outbox import OutboxStore
 from jmsclient.jms.sending.outgoing import MessageIds, SendOptions, build_content, with_overrides
 from jmsclient.jms.sending.producer_pool import SendArguments
 from jmsclient.jms.sending.replies import prepare_reply
 from jmsclient.jms.session import Session
 from jmsclient.message import Message, MessageKind, PropertyValue
 from jmsclient.options import checked_flag
+from jmsclient.outbox import cancellation
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.trigger.decision import was_rolled_back
 
@@ -41,7 +44,11 @@ class PendingMessage:
 class Queued:
     """The result of `Delivery.send`. It is false like None, and awaiting it has no effect, so `await` is optional."""
 
-    __slots__ = ()
+    __slots__ = ("uuid",)
+
+    def __init__(self, uuid: str | None = None) -> None:
+        self.uuid = uuid
+        """The id for `Delivery.cancel_delayed`, if the message is delayed through an outbox. Otherwise None."""
 
     def __await__(self) -> Generator[None, None, None]:
         yield from ()
@@ -79,6 +86,7 @@ class Delivery:
         "handler_session",
         "history_entry",
         "message",
+        "outbox",
         "status",
         "transaction",
         "trigger",
@@ -117,6 +125,8 @@ class Delivery:
         self.transaction: HistoryTransaction | None = None
         """The handler's `HistoryTransaction`, or None."""
         self.handler_session: Session | AsyncSession | None = None
+        self.outbox: OutboxStore | None = None
+        """The outbox that stores the handler's sends, if the trigger has `outbox=True` (not for applications)."""
         self.after_commit: tuple[int, Callable[[PendingMessage], None]] | None = None
         """The committing thread's id and the function that accepts sends from commit callbacks (not for applications).
 
@@ -255,7 +265,8 @@ class Delivery:
             delivery_delay: Seconds before the message may be delivered.
 
         Returns:
-            An object that may be awaited, which has no effect.
+            An object that may be awaited, which has no effect. With `outbox=True` and a `delivery_delay`, its `uuid` is the id
+                for `cancel_delayed`.
 
         Raises:
             ConfigurationError: An argument is invalid.
@@ -279,10 +290,13 @@ class Delivery:
         )
         if message is body:
             message = _snapshot(message)
-        target = parse_destination(destination)
+        target, queued = parse_destination(destination), QUEUED
         if not priority is time_to_live is delivery_delay is None:  # validate now, so that the handler gets the error
             SendOptions(target, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay or 0.0)
             time_to_live, delivery_delay = to_seconds(time_to_live), to_seconds(delivery_delay)
+            if delivery_delay and self.outbox is not None:
+                message, uuid = _ensure_uuid(message)
+                queued = Queued(uuid)
         pending = PendingMessage(
             destination=target,
             message=message,
@@ -294,11 +308,42 @@ class Delivery:
         )
         if late_sender is not None:
             late_sender(pending)
-            return QUEUED
+            return queued
         self._pending.append(pending)
         if self._was_queued_after_return(pending):
             raise IllegalStateError(SEND_AFTER_RETURN)
-        return QUEUED
+        return queued
+
+    def cancel_delayed(self, uuid: str | UUID) -> bool:
+        """Delete a delayed message from the history's outbox, in the handler's `HistoryTransaction` or else at once.
+
+        Args:
+            uuid: The id that an earlier, committed send returned. It may come from any trigger of the namespace.
+
+        Returns:
+            True if the message will never be sent. False if it is too late, or no delayed message has this id.
+
+        Raises:
+            ConfigurationError: The trigger lacks `outbox=True`, or the handler's transaction is asynchronous.
+            IllegalStateError: The handler has returned.
+            UnsupportedFeatureError: The history cannot cancel messages.
+            HistoryUnavailableError: The history failed.
+        """
+        return cancellation.cancel(self._outbox_for_cancel(), self.transaction, uuid)
+
+    async def cancel_delayed_async(self, uuid: str | UUID) -> bool:
+        """Delete a delayed message like `cancel_delayed`, in an `async def` handler.
+
+        Args:
+            uuid: The id that an earlier, committed send returned.
+
+        Returns:
+            Whether the message was cancelled in time.
+
+        Raises:
+            JmsClientError: As for `cancel_delayed`.
+        """
+        return await cancellation.cancel_async(self._outbox_for_cancel(), self.transaction, uuid)
 
     def reply(self, body: object, *, rule: ReplyRule | None = None, **arguments: Unpack[SendArguments]) -> Queued:
         """Send a reply to the message's `reply_to` after the handler returns, as `send` does.
@@ -322,6 +367,13 @@ class Delivery:
         self._reply_to, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
         return self.send(self._reply_to, body, **arguments)
 
+    def _outbox_for_cancel(self) -> OutboxStore:
+        if self._returned:
+            raise IllegalStateError("cancel_delayed: the handler of this message has returned; call it in the handler itself")
+        if self.outbox is None:
+            raise ConfigurationError("cancel_delayed: only a trigger with outbox=True can cancel a delayed message")
+        return self.outbox
+
     def _late_sender(self) -> Callable[[PendingMessage], None]:
         """Return the function that accepts a commit callback's sends. Raises IllegalStateError outside a commit callback."""
         thread, send = self.after_commit or (None, None)
@@ -334,6 +386,13 @@ class Delivery:
         if not self._returned:
             return False
         return next(queued for queued in self._pending if queued is None or queued is pending) is None
+
+
+def _ensure_uuid(message: Message) -> tuple[Message, str]:
+    """Return the message as it is sent, with a new `uuid` property unless it has one, and that property."""
+    properties = with_overrides(message, {}, None, None, None).properties  # a forward drops a generated uuid
+    uuid = properties.get("uuid", str(uuid4()))
+    return with_overrides(message, {"uuid": uuid}, None, None, None), str(uuid)
 
 
 def _snapshot(message: Message) -> Message:

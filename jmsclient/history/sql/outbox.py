@@ -99,7 +99,7 @@ class SqlOutbox(OutboxStore):
     def __init__(
         self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float], create: bool = True
     ) -> None:
-        self._namespace = namespace
+        self.namespace = namespace
         self._writing = writing
         self._reading = reading
         self._now = now
@@ -112,7 +112,7 @@ class SqlOutbox(OutboxStore):
         if not self._seen_tables and self._may_create and dialect_of(driver).has_transactional_ddl:
             _create(driver)
         for part in _split_for_inserts(messages):
-            values = [value for message in part for value in row_values(self._namespace, trigger, message)]
+            values = [value for message in part for value in row_values(self.namespace, trigger, message)]
             driver.execute(INSERT + ", ".join([ROW] * len(part)), values)
 
     def try_create(self, driver: Driver) -> None:
@@ -226,7 +226,7 @@ class SqlOutbox(OutboxStore):
         if not self._exists():
             return False
         with self._writing() as driver:
-            return run_steps(cancel_steps(dialect_of(driver), self._namespace, search), driver.execute)
+            return run_steps(cancel_steps(dialect_of(driver), self.namespace, search), driver.execute)
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: _due_time(state) for trigger, state in self._by_trigger(_FIRST_DELAYED_STATE, triggers).items()}
@@ -302,7 +302,7 @@ class SqlOutbox(OutboxStore):
             tables.create(driver, [dialect_of(driver).key_index()])
 
     def _key(self, *parts: str) -> tuple[str, ...]:
-        return tuple(map(_escape, (self._namespace, *parts)))
+        return tuple(map(_escape, (self.namespace, *parts)))
 
     def _exists(self) -> bool:
         if not self._seen_tables:
@@ -331,7 +331,7 @@ class SqlOutbox(OutboxStore):
 
     def _by_trigger(self, query: str, triggers: Collection[str]) -> dict[str, Any]:
         """Return the value of a query for each member of `triggers` for which it finds a row."""
-        rows = self._read(lambda driver: dialect_of(driver).by_trigger(driver, _escape(self._namespace), query))
+        rows = self._read(lambda driver: dialect_of(driver).by_trigger(driver, _escape(self.namespace), query))
         return {trigger: value for name, value in rows if value is not None and (trigger := _unescape(name)) in triggers}
 
     def _query(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:

@@ -34,7 +34,7 @@ from jmsclient.trigger.declaration.signatures import (
     parameters_of,
     with_parameters,
 )
-from jmsclient.trigger.delivery import QUEUED, Delivery
+from jmsclient.trigger.delivery import Delivery, Queued
 
 Argument = Callable[[Message, Delivery], Any]
 INJECTING_FRAMEWORKS = ("fastapi.", "fast_depends.", "faststream.")
@@ -187,7 +187,7 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
     """
     if isinstance(result, Coroutine | Generator):
         result.close()  # avoids Python's "never awaited" warning
-    elif result is QUEUED or not isinstance(result, Awaitable | AsyncGenerator):
+    elif isinstance(result, Queued) or not isinstance(result, Awaitable | AsyncGenerator):
         return
     raise ConfigurationError(
         f"handler {_name(function)} returned a {type(result).__name__} that never ran: "

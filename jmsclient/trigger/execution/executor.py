@@ -468,4 +468,6 @@ class HandlerExecutor:
             reply_rule=self._reply_rule,
         )
         delivery.handler_session = session
+        if self._declaration.outbox and self._declaration.history is not None:
+            delivery.outbox = self._declaration.history.outbox
         return delivery

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import cast
+from typing import Any, cast
 
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
