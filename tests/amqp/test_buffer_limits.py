@@ -178,8 +178,9 @@ def test_consumer_buffer_stays_bounded_when_message_size_grows(connection: Conne
         assert time.monotonic() < deadline
     for start in range(30, 400, 10):
         producer.send_many(bodies[start : start + 10])
-    assert buffered_bytes_when_idle(consumer) <= MAX_BUFFERED_BYTES
-    rest = [consumer.receive(TIMEOUT) for _ in range(390)]
+    buffered_bytes = buffered_bytes_when_idle(consumer)
+    rest = [consumer.receive(TIMEOUT) for _ in range(390)]  # first, because a full broker would block all later tests
+    assert buffered_bytes <= MAX_BUFFERED_BYTES
     numbers = [int(str(received.text).split(":")[0]) for received in rest if received is not None]
     assert numbers == list(range(10, 400))
     assert consumer.receive(0.0) is None
