@@ -123,6 +123,7 @@ def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, argu
     assert (jmsclient.folder / "app.py").read_bytes() == app
 
 
+@pytest.mark.slow
 def test_second_worker_on_the_same_store_is_refused(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", WORKER.format(url=STORE, history=None, destination="orders"))
     first = jmsclient.start("run", "app:worker")

@@ -54,6 +54,7 @@ def test_every_departure_is_announced_exactly_once_on_artemis(artemis_url: str, 
     assert password not in result.stdout + result.stderr + (tmp_path / "demo" / "worker.log").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_unreachable_broker_is_reported_without_the_password(tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", "amqp://user:secret@127.0.0.1:1"]
     result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

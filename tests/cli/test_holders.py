@@ -41,6 +41,7 @@ def list_holders(jmsclient: CommandLine) -> list[dict[str, object]]:
     return holders
 
 
+@pytest.mark.slow
 def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> None:
     """Another consumer receives the message with a higher delivery count."""
     assert hung("destinations", "stuck", "--url", STORE).stderr == "no consumer holds a message\n"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import signal
 
+import pytest
+
 from tests.support.cli import STORE, CommandLine, json_lines
 
 APP = """
@@ -19,6 +21,7 @@ def book(body: str) -> None:
 NAME = "queue:///orders"
 
 
+@pytest.mark.slow
 def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--control", "worker.sock")

@@ -153,6 +153,7 @@ def test_drain_racing_senders_loses_no_messages(client: Client) -> None:
 @pytest.mark.rule("IF-40")
 @THREAD_TIMEOUT
 @IGNORE_UNRAISABLE
+@pytest.mark.slow
 def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
     rng = random.Random(random.randrange(1 << 30))
     client.admin.create_queue("q", redelivery_limit=-1)  # otherwise some messages would be dead-lettered

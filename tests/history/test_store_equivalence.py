@@ -176,7 +176,9 @@ def entry_shape(entry: Entry) -> Entry:
     )
 
 
-@pytest.fixture(scope="module", params=["memory", "sqlite", "sql", "fakeredis", *REAL, *COMPACT])
+@pytest.fixture(
+    scope="module", params=["memory", "sqlite", "sql", pytest.param("fakeredis", marks=pytest.mark.slow), *REAL, *COMPACT]
+)
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentHistory]:
     """Yield one store for all examples. Each example uses its own trigger name, which is faster than opening a new store."""
     match request.param:

@@ -80,6 +80,7 @@ def test_connection_created_with_start_false_delivers_nothing_until_started(url:
 
 
 @pytest.mark.rule("IF-37")
+@pytest.mark.slow
 def test_start_racing_with_consumer_creation_starts_the_consumer(url: str) -> None:
     with connect(url, start=False) as connection:
         producer = connection.create_session().create_producer("Q")

@@ -166,6 +166,7 @@ assert consumer.receive(5).text == "a"
 
 
 @pytest.mark.rule("RA-25")
+@pytest.mark.slow
 def test_process_exit_releases_buffered_messages(tmp_path: Path) -> None:
     store = tmp_path / "broker.db"
     subprocess.run([sys.executable, "-c", textwrap.dedent(PROGRAM).format(store=store)], check=True, timeout=20)

@@ -107,6 +107,7 @@ class Supply:
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
+@pytest.mark.slow
 def test_interrupts_do_not_strand_messages(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
     """Every message was delivered, is still on the queue, or is reported in a `struck` event.
 
@@ -163,6 +164,7 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
+@pytest.mark.slow
 def test_transacted_move_between_queues_is_atomic_despite_interrupts(url: str) -> None:
     """Messages are moved between two queues in transactions. Despite the interrupts, each ends up in exactly one queue."""
     with connect(url) as filler:

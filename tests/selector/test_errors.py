@@ -80,6 +80,7 @@ def test_deeply_nested_selector_is_refused(opening: str) -> None:
         compile_selector(f"a = {deep}" if "+" in opening else deep)
 
 
+@pytest.mark.slow
 def test_long_flat_selector_compiles() -> None:
     for text in (" AND ".join(["a"] * 5000), "a = 1" + " + 1" * 5000, "NOT " * 5000 + "a", "(" * 5000 + "a" + ")" * 5000):
         assert compile_selector(text) is not None

@@ -28,7 +28,6 @@ from types import ModuleType
 PRELOADED_MODULES = (
     "jmsclient.cli.main",
     "jmsclient.history.sql.sqlite",
-    "jmsclient.selector.parsing",
     "jmsclient_embedded.transport",
     "jmsclient_embedded.attach.connector",
     "jmsclient_embedded.attach.server",
@@ -159,7 +158,9 @@ if __name__ == "__main__":
     for name in PRELOADED_MODULES:
         importlib.import_module(name)
     from jmsclient.cli.main import COMMANDS
+    from jmsclient.selector import compile_selector
 
+    compile_selector("a = 1")  # builds the parser
     for target in COMMANDS.values():
         importlib.import_module(target.partition(":")[0])
     gc.freeze()  # Otherwise each child copies the memory pages that its garbage collector scans.

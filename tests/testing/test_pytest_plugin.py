@@ -27,6 +27,7 @@ def test_library_is_not_imported_unless_the_fixture_is_used(tmp_path: Path) -> N
     assert "1 passed" in run_pytest(tmp_path)
 
 
+@pytest.mark.slow
 def test_jms_url_option_selects_the_broker(tmp_path: Path) -> None:
     (tmp_path / "test_one.py").write_text("def test_it(jms):\n    pass\n", encoding="utf-8")
     printed = run_pytest(tmp_path, "--jms-url", "kafka://host")

@@ -201,6 +201,7 @@ PIECE = encode_message(content("piece", message_id="ID:piece"))
 
 @FUZZ
 @given(frames=st.lists(st.tuples(FRAMES, st.sampled_from([(), (PIECE,), (PIECE[:9],)])), max_size=6), opened=st.booleans())
+@pytest.mark.slow
 def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, store: Path, frames: list[Any], opened: bool) -> None:
     """Every request gets a response or closes the connection, and the client owns no messages afterwards."""
     with RawClient(store) as raw, contextlib.suppress(OSError):

@@ -55,6 +55,7 @@ def attached(holder: Client, store: Path) -> Iterator[Connection]:
 @pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("persistent", [True, False])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
+@pytest.mark.slow
 def test_interrupted_attached_consumer_strands_no_messages(
     holder: Client, attached: Connection, mode: AcknowledgeMode, persistent: bool
 ) -> None:

@@ -82,6 +82,7 @@ def test_removal_event_reports_message_ids_and_reason(
     assert removal.text.endswith(", ".join(ids))
 
 
+@pytest.mark.slow
 def test_mass_deletion_events_are_batched(client: Client, events: list[Event]) -> None:
     number = 100_000
     client.send(*map(str, range(number)))

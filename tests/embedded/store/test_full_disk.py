@@ -64,6 +64,7 @@ def test_rollback_succeeds_on_full_disk(client: Client, connect: Connect, url: s
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
+@pytest.mark.slow
 def test_session_closes_on_full_disk(client: Client, url: str, disk: pytest.MonkeyPatch, mode: AcknowledgeMode) -> None:
     client.send("a", "b")
     with connect_public(url) as connection:

@@ -78,6 +78,7 @@ ALL = (["3", "4"], ["a", "b"], ["c"])
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["after the receives", "between two sends", "before the end", *range(1, 9), "after the end"])
+@pytest.mark.slow
 def test_commit_is_atomic_when_process_is_killed(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
     confirmed, _ = run(file, point, "commit")
