@@ -11,7 +11,7 @@ from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
-from jmsclient.trigger.pipeline.key_order import KeyOrder
+from jmsclient.trigger.pipeline.key_order import KeyOrder, MayRun
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
@@ -26,8 +26,9 @@ class AdmissionControl:
     """Takes as many messages as the handlers have capacity for.
 
     Each unit of that capacity is a *slot*. A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`.
-    Messages come from `decided`, `deferred` and the buffer, in that order. `one_per_commit` is true if a commit would also consume
-    a prefetched message. The lane then fetches only between transactions.
+    Messages come from `decided`, `deferred` and the buffer, in that order. After each page of decided messages, as many of the
+    others go first, so that neither kind starves. `one_per_commit` is true if a commit would also consume a prefetched message. The
+    lane then fetches only between transactions.
     """
 
     def __init__(
@@ -56,6 +57,10 @@ class AdmissionControl:
         self._executor = executor
         self._sends = sends
         self._decided = decided
+        self._decided_in_turn = 0
+        """The number of decided messages that have gone first since the other messages last had their turn."""
+        self._owed = 0
+        """The number of other messages that may go before the next decided one."""
         self._deferred = deferred
         self._flow_control = flow_control
         self._suspension = suspension
@@ -76,10 +81,12 @@ class AdmissionControl:
             return
         free_slots = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
         may_run = None if self._key_order is None else self._key_order.create_filter()
-        if self._may_take_decided() and (not self.one_per_commit or self._flow_control.pause_fetching()):
-            for arrival in self._decided.take(free_slots, may_run):
-                self._claim_batcher.submit_parked(arrival)
-                free_slots = min(free_slots - 1, self.free_slots())
+        if not self._decided.has_backlog:
+            self._decided_in_turn = self._owed = 0
+        decided_first = not self._owed or self._decided.continues_batch
+        if decided_first and self._may_take_decided():
+            free_slots = self._take_decided(free_slots, may_run)
+        offered = free_slots
         if free_slots > 0:
             self._flow_control.request(now, free_slots)
         arrivals = self._deferred.take(now, free_slots)
@@ -97,6 +104,24 @@ class AdmissionControl:
         if throttle is not None and arrivals:
             throttle.on_taken(now)
         self._claim_batcher.submit(arrivals)
+        if not decided_first:
+            self._owed = max(0, self._owed - len(arrivals))
+            if self._may_take_decided():
+                self._take_decided(min(offered - len(arrivals), self.free_slots()), may_run)
+
+    def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
+        """Take decided messages, and return the number of slots that remain free."""
+        if self.one_per_commit and not self._flow_control.pause_fetching():
+            return free_slots
+        arrivals = self._decided.take(free_slots, may_run)
+        for arrival in arrivals:
+            self._claim_batcher.submit_parked(arrival)
+            free_slots = min(free_slots - 1, self.free_slots())
+        if not self._owed:
+            self._decided_in_turn += len(arrivals)
+            if self._decided_in_turn >= self._decided.page_size:
+                self._decided_in_turn, self._owed = 0, self._decided.page_size
+        return free_slots
 
     def could_take(self) -> bool:
         """Return whether another `take` would take or request a message, because a handler has become free since
@@ -112,8 +137,8 @@ class AdmissionControl:
         return buffered or self._intake.idle or self._may_take_decided()
 
     def fetch_between_commits(self) -> None:
-        """Resume fetching in an idle `one_per_commit` lane, unless a decided copy is waiting or the trigger is stopping."""
-        if not (self._decided or self._shutdown.requested):
+        """Resume fetching in an idle `one_per_commit` lane, unless a decided copy goes first or the trigger is stopping."""
+        if (self._owed or not self._decided) and not self._shutdown.requested:
             self._flow_control.resume_fetching()
 
     def free_slots(self) -> int:
@@ -136,9 +161,11 @@ class AdmissionControl:
         return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.blocks_buffer
 
     def _may_take_decided(self) -> bool:
-        return (
-            bool(self._decided) and not self._shutdown.requested and not (self.one_per_commit and self._intake.buffer.checked_out)
-        )
+        if not self._decided or self._shutdown.requested or (self.one_per_commit and self._intake.buffer.checked_out):
+            return False
+        if self._in_flight.is_releasing(self._decided):  # later messages may have to wait for the released one
+            return False
+        return not (self._is_serial and any(arrival.receiver is self._decided for arrival in self._deferred.arrivals))
 
     def _is_buffer_blocked(self) -> bool:
         """Return whether the buffered messages have to wait for an earlier one.

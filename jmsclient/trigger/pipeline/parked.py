@@ -4,12 +4,17 @@ Each message becomes an arrival with its parked id, and is then claimed, run, re
 arrival does not remove the message from the history: until it is completed, any worker's next poll finds it again. If the messages
 of a batch were parked with unconfirmed sends, those sends are repeated in the batch's order, even across workers.
 
+A poll reads one page. The next page is read as soon as that one is used up, but a message is tried only once between two timed
+polls. So messages that cannot run cause no busy polling.
+
 Requires the pipeline lock. Rules: TR-34.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -19,14 +24,17 @@ from jmsclient.events import emit
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Content
 from jmsclient.message.envelope import decode
-from jmsclient.transport.contract import Arrival, Outcome, Receiver
+from jmsclient.transport.contract import Arrival, Outcome, Receiver, Verb
 from jmsclient.trigger.declaration.joins import SET_SOURCE, SetContent
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.effects import TAKEN_ELSEWHERE
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.parked_sends import has_sends_pending, predecessor_of
 
 POLL_INTERVAL = 5.0
 POLL_LIMIT = 100
+MAX_RELEASED = 1000
+"""The number of messages that may fail to run before the lane waits for the next timed poll."""
 Key = tuple[str, str]
 """The id and source of a parked message."""
 
@@ -44,8 +52,21 @@ class DecidedCopies(Receiver):
         self._declaration = context.declaration
         self._history = context.declaration.history if polls else None
         self._poll_at = 0.0
-        self._waiting: list[ParkedMessage] = []
+        self.page_size = math.ceil(POLL_LIMIT / self._declaration.capacity) * self._declaration.capacity
+        """The number of messages to read at once, rounded up so that a page does not end within a batch."""
+        self._has_more = False
+        """Whether the history may have decided messages beyond this page."""
+        self._needs_page = False
+        self._used = 0
+        """The number of messages of this page that are no longer waiting."""
+        self._waiting: deque[ParkedMessage] = deque()
+        self._decoded: dict[Key, Arrival] = {}
+        """The arrivals of the waiting messages that their `order_by` key has held back."""
         self._active: set[Key] = set()
+        self._finished: set[Key] = set()
+        """The recently settled messages. The history should no longer list them, and they are skipped if it does."""
+        self._released: dict[Key, object] = {}
+        """The `order_by` key of each message that could not run since the last timed poll."""
         self._predecessors: dict[Key, Key] = {}
         self._pending: set[Key] = set()
         """The keys of the parked copies that have a decision and are not completed yet, whichever worker processes them."""
@@ -62,66 +83,95 @@ class DecidedCopies(Receiver):
         """Whether this lane is resending a parked batch's outgoing messages, which the sends of a new call must not overtake."""
         return bool(self._active) and any(not self._active.isdisjoint(pair) for pair in self._predecessors.items())
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether decided messages are waiting, or the next page may have some."""
+        return bool(self._waiting) or self._needs_page
+
+    @property
+    def continues_batch(self) -> bool:
+        """Whether the next message has outgoing messages that follow those of an earlier message of its batch."""
+        return bool(self._waiting) and _key_of(self._waiting[0]) in self._predecessors
+
     def tick(self, now: float) -> None:
-        """Poll for decided copies if a poll is due.
+        """Poll for decided copies if a timed poll is due, or the page is used up.
 
         The polled copies replace the copies that are waiting for a handler, so that no waiting copy becomes stale.
         """
         self._blocked = False
-        if self._history is None or now < self._poll_at or self._in_flight.stopping:
+        if self._history is None or (now < self._poll_at and not self._needs_page) or self._in_flight.stopping:
             return
-        self._poll_at = now + POLL_INTERVAL
+        if now >= self._poll_at:
+            self._poll_at = now + POLL_INTERVAL
+            self._finished.clear()
+            self._released.clear()
+        self._has_more = self._needs_page = False
         try:
-            decided = self._poll(self._history) if self._can_commit() else []
+            decided = self._poll(self._history) if self._can_commit() else {}
         except HistoryUnavailableError:  # the next history exchange detects and reports the outage
+            self._waiting.clear()  # or they would overtake the released messages
             return
-        self._waiting = [parked for parked in decided if (parked.id, parked.source) not in self._active]
-        self._pending = {(parked.id, parked.source) for parked in decided} | self._active
-        self._predecessors = {(parked.id, parked.source): key for parked in decided if (key := predecessor_of(parked)) is not None}
+        self._finished.intersection_update(decided)
+        skipped = self._active.union(self._finished, self._released)
+        self._waiting = deque(parked for key, parked in decided.items() if key not in skipped)
+        self._used, self._decoded = 0, {}
+        self._pending = self._active.union(decided)
+        self._predecessors = {key: earlier for key, parked in decided.items() if (earlier := predecessor_of(parked)) is not None}
 
-    def _poll(self, history: DocumentHistory) -> list[ParkedMessage]:
-        """List the parked copies that have a decision.
+    def _poll(self, history: DocumentHistory) -> dict[Key, ParkedMessage]:
+        """List a page of the parked copies that have a decision, in addition to those that will be skipped.
 
         Double the query's limit while every listed copy has to wait for an earlier message of its batch.
         """
-        limit = POLL_LIMIT
+        limit = self.page_size + len(self._active) + len(self._released)
         while len(decided := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, decided)):
             limit *= 2
-        return decided
+        self._has_more = len(decided) == limit
+        return {_key_of(parked): parked for parked in decided}
 
     def poll_now(self) -> None:
         """Poll in the next loop iteration, because a parked message may have a new decision."""
         self._poll_at = 0.0
 
     def deadlines(self) -> list[float]:
-        if self.is_watched and not self._pending:
+        if self._history is None or self._in_flight.stopping or (self.is_watched and not (self._pending or self._needs_page)):
             return []
-        return [] if self._history is None or self._in_flight.stopping else [self._poll_at]
+        return [0.0 if self._needs_page else self._poll_at]
 
     def take(self, limit: int, may_run: Callable[[Arrival], bool] | None = None) -> list[Arrival]:
         """Return up to `limit` decided copies, oldest first. Copies that `may_run` rejects wait for a later iteration."""
         taken: list[Arrival] = []
         blocked: list[ParkedMessage] = []
+        held_keys = set(self._released.values()) - {None}
         while self._waiting and len(taken) < limit:
-            parked = self._waiting.pop(0)
+            parked = self._waiting.popleft()
             if self._waits_for_predecessor(parked):
                 blocked.append(parked)
                 continue
-            arrival = self._arrival(parked)
+            key = _key_of(parked)
+            arrival = self._decoded.pop(key, None) or self._arrival(parked)
             if arrival is None:
-                continue
-            if may_run is None or may_run(arrival):
+                self._active.add(key)  # permanently, so that the error is logged only once
+            elif held_keys and (order_key := self._in_flight.key_of(arrival)) in held_keys:
+                self._released[key] = order_key
+            elif may_run is None or may_run(arrival):
+                self._active.add(key)
                 taken.append(arrival)
             else:
-                self._active.discard((parked.id, parked.source))
+                self._decoded[key] = arrival
                 blocked.append(parked)
+                continue
+            self._used += 1
         self._blocked = bool(blocked) and not self._waiting
-        self._waiting = blocked + self._waiting
+        self._waiting.extendleft(reversed(blocked))
+        # A page that is mostly blocked is not read again, because the history would list the same messages.
+        if self._has_more and not self and self._used >= max(1, len(blocked)) and len(self._released) < MAX_RELEASED:
+            self._needs_page = True
         return taken
 
     def _waits_for_predecessor(self, parked: ParkedMessage) -> bool:
         """Return whether the parked message's stored sends have to wait for those of the previous message of its batch."""
-        predecessor = self._predecessors.get((parked.id, parked.source))
+        predecessor = self._predecessors.get(_key_of(parked))
         if predecessor is None or self._history is None:
             return False
         if predecessor not in self._pending:
@@ -132,12 +182,11 @@ class DecidedCopies(Receiver):
         return True
 
     def _arrival(self, parked: ParkedMessage) -> Arrival | None:
-        self._active.add((parked.id, parked.source))
         content: Content
         try:
             is_set = parked.source == SET_SOURCE
             content = SetContent(parked.id, parked.envelope) if is_set else decode(parked.envelope)
-        except MessageFormatError as error:  # the key stays in `_active`, so the error is logged only once
+        except MessageFormatError as error:
             name = self._declaration.name
             text = f"trigger {display_name(name)!r}: the parked copy of {parked.id!r} cannot be read: {error}"
             emit("trigger", "parked_unreadable", text, level=logging.ERROR, trigger=name, id=parked.id)
@@ -154,14 +203,26 @@ class DecidedCopies(Receiver):
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Record that this lane no longer processes these parked messages.
 
-        The next poll finds them again unless they were completed.
+        The next timed poll finds them again unless they were completed. A serial trigger waits for that poll if a message did not
+        run here, because later messages would overtake it, or run beside it while another worker has it.
         """
         for arrival in arrivals:
             arrival.settled = True
-            key = arrival.tag.id, arrival.tag.source
+            key = _key_of(arrival.tag)
             self._active.discard(key)
             self._pending.discard(key)
+            if outcome.verb is Verb.ACCEPT or outcome == TAKEN_ELSEWHERE:
+                self._finished.add(key)
+            else:
+                self._released[key] = None if self._declaration.order_key is None else self._in_flight.key_of(arrival)
+        if self._declaration.serial and outcome.verb is not Verb.ACCEPT:
+            self._waiting.clear()
+            self._has_more = self._needs_page = False
         self._blocked = False
 
     def close(self, deadline: float | None) -> None:
         """Do nothing, because this receiver has no link to close."""
+
+
+def _key_of(parked: ParkedMessage) -> Key:
+    return parked.id, parked.source

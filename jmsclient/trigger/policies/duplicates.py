@@ -32,6 +32,7 @@ from jmsclient.trigger.policies.joins import JoinPolicy
 from jmsclient.trigger.policies.sends import is_being_sent_again
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
+    TAKEN_ELSEWHERE,
     Defer,
     FinalAction,
     MarkCompleted,
@@ -126,9 +127,9 @@ class DuplicatePolicy:
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
             self._count_abandoned(item, reply)
-            # The parked copy was completed and its entry removed after the poll found it.
-            if item.parked is not None and reply.entry is None:
-                return Redeliver(RELEASE)
+            # Another worker completed the parked copy after the poll found it.
+            if item.parked is not None and (reply.entry is None or reply.entry.state in (State.COMPLETED, State.JOINED)):
+                return Redeliver(TAKEN_ELSEWHERE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
 
     def _has_outlived_its_entry(self, item: WorkItem) -> bool:
@@ -279,7 +280,7 @@ class DuplicatePolicy:
     def _handle_in_progress(self, item: WorkItem, until: float) -> PolicySteps:
         """Defer a message, or treat it as In Doubt, because another delivery of it is running (TR-35)."""
         if item.parked is not None:
-            return Redeliver(RELEASE)
+            return Redeliver(TAKEN_ELSEWHERE)
         self._counters.in_progress += 1
         if self._declaration.in_progress == "in_doubt":
             return (yield from self.in_doubt(item, "in_progress"))

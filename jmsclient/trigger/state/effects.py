@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from jmsclient.destination import Destination
 from jmsclient.history.entries import Command
 from jmsclient.message import PropertyValue
-from jmsclient.transport.contract import Outcome
+from jmsclient.transport.contract import Outcome, Verb
 from jmsclient.trigger.delivery import ResolverRequest
 
 # -- effects ------------------------------------------------------------------------------------------------------------
@@ -81,6 +81,10 @@ class MarkCompleted:
     """Mark the history entry `completed` with this outcome, then acknowledge the message."""
 
     outcome: str
+
+
+TAKEN_ELSEWHERE = Outcome(verb=Verb.RELEASE, reason="taken_elsewhere")
+"""The outcome of a parked message that another worker is running or has completed."""
 
 
 @dataclass(frozen=True, slots=True)

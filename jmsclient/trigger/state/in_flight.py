@@ -22,7 +22,7 @@ from jmsclient.history.owner import is_dead
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.prefetch.intake import Intake
-from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Verb
+from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Receiver, Verb
 from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
@@ -250,6 +250,10 @@ class InFlight:
         if head and self.is_ordered(arrival):
             self.released_heads.append(arrival)
         self._settlements.append((arrival, outcome))
+
+    def is_releasing(self, receiver: Receiver) -> bool:
+        """Return whether this iteration will release a message of `receiver`."""
+        return any(arrival.receiver is receiver for arrival, _ in self._settlements)
 
     def _notify_copies(self, item: WorkItem) -> None:
         """Notify the deferred deliveries of the same message, in any lane, that this delivery has ended."""

@@ -338,3 +338,133 @@ def test_parked_messages_without_id_are_decided_separately(backend: ScriptedBack
         wait_until(lambda: history.lookup(Q, "none:b", source="made-up").state is State.COMPLETED)  # type: ignore[union-attr]
     assert ran == ["b"]
     assert [parked_message.id for parked_message in history.in_doubt(Q)] == ["none:a"]
+
+
+def park_decided(history: DocumentHistory, count: int, decision: Status = Status.NEW) -> list[str]:
+    ids = [f"{number:03}" for number in range(count)]
+    for id_ in ids:
+        park(history, id_, id_)
+        history.decide(Q, id_, decision, "ada", source="uuid")
+    return ids
+
+
+@pytest.fixture
+def polls(monkeypatch: pytest.MonkeyPatch, history: DocumentHistory) -> list[int]:
+    """Use pages of four messages and no second timed poll, and return the limit of each poll."""
+    limits, decided = list[int](), history.decided
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 3600.0)
+    monkeypatch.setattr(parked, "POLL_LIMIT", 4)
+    monkeypatch.setattr(history, "decided", lambda trigger, limit: limits.append(limit) or decided(trigger, limit=limit))
+    return limits
+
+
+@pytest.mark.rule("TR-34")
+@pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"concurrency": 3, "order_by": lambda message: "one key"}])
+def test_decided_messages_run_page_after_page(
+    backend: ScriptedBackend, history: DocumentHistory, polls: list[int], settings: dict[str, Any]
+) -> None:
+    ran, worker = list[str](), Worker(backend.url, history=history)
+
+    @worker.trigger(Q, **settings)
+    def book(body: str) -> None:
+        ran.append(body)
+
+    ids = park_decided(history, 20)
+    with worker:
+        wait_until(lambda: len(ran) == 20)
+    assert (sorted(ran) if settings == {"concurrency": 3} else ran) == ids
+    assert len(polls) <= 8
+    assert max(polls) <= 20
+
+
+@pytest.mark.rule("TR-34")
+def test_decided_duplicates_behind_unreadable_messages_are_completed(
+    backend: ScriptedBackend, history: DocumentHistory, polls: list[int]
+) -> None:
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(Q)
+    def book(body: str) -> None:
+        raise AssertionError("it was decided to be a Duplicate")
+
+    for id_ in "!#$%&":
+        history.park(Q, id_, token="parker", source="uuid", envelope=b"damaged", reason="abandoned")
+        history.decide(Q, id_, Status.NEW, "ada", source="uuid")
+    ids = park_decided(history, 10, Status.DUPLICATE)
+    with worker:
+        wait_until(lambda: all(state(history, id_) is State.COMPLETED for id_ in ids))
+    assert len(polls) <= 5
+
+
+@pytest.mark.rule("TR-34")
+def test_decided_and_new_messages_take_turns(backend: ScriptedBackend, history: DocumentHistory, polls: list[int]) -> None:
+    ran, proceed, worker = list[str](), threading.Event(), Worker(backend.url, history=history)
+
+    @worker.trigger(Q, prefetch=20)
+    def book(body: str) -> None:
+        assert proceed.wait(60)
+        ran.append("N" if body == "new" else "d")
+
+    park_decided(history, 14)
+    with worker:
+        backend.deliver(Q, ["new"] * 8)
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == 8)
+        proceed.set()
+        wait_until(lambda: len(ran) == 22)
+    assert "".join(ran) == "ddddNNNNddddNNNNdddddd"
+
+
+@pytest.mark.rule("TR-62")
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, []),
+        ({"concurrency": 2, "order_by": lambda message: int(message.text) % 2}, ["001", "003", "005", "007"]),
+        ({"concurrency": 2}, ["001", "002", "003", "004", "005", "006", "007"]),
+    ],
+)
+def test_decided_message_that_cannot_run_waits_for_timed_poll_and_keeps_its_order(
+    backend: ScriptedBackend, history: DocumentHistory, polls: list[int], settings: dict[str, Any], expected: list[str]
+) -> None:
+    ran, worker = list[str](), Worker(backend.url, history=history)
+
+    @worker.trigger(Q, **settings)
+    def book(body: str) -> None:
+        ran.append(body)
+
+    ids = park_decided(history, 8)
+    stale, decided = history.get(Q, "000"), history.decided
+    token = history.exchange([Claim(trigger=Q, id="000", source="uuid", token="other", decided=True)])[0].token
+    history.park(Q, "000", token=token, source="uuid", envelope=stale.envelope, reason="failed")
+    history.decided = lambda trigger, limit: [stale, *decided(trigger, limit=limit - 1)]
+    with worker:
+        pipeline = worker.triggers[Q].pipeline
+        wait_until(lambda: pipeline._parts.decided._released and len(ran) >= len(expected) and not pipeline.is_occupied)
+        assert sorted(ran) == expected
+        assert len(polls) <= 4
+        history.decide(Q, "000", Status.NEW, "ada", source="uuid")
+        pipeline.poll_decided()
+        wait_until(lambda: len(ran) == 8)
+    assert sorted(ran) == ids
+    assert settings or ran == ids
+
+
+@pytest.mark.rule("TR-34")
+def test_two_workers_share_decided_messages_without_counting_duplicates(
+    backend: ScriptedBackend, history: DocumentHistory, polls: list[int]
+) -> None:
+    ran, workers = list[str](), [Worker(backend.url, history=history) for _ in range(2)]
+    both_run = threading.Barrier(4)
+    for worker in workers:
+
+        @worker.trigger(Q, concurrency=2)
+        def book(body: str) -> None:
+            if body < "004":
+                both_run.wait(30)
+            ran.append(body)
+
+    ids = park_decided(history, 30)
+    with workers[0], workers[1]:
+        wait_until(lambda: len(ran) >= 30)
+        assert [worker.triggers[Q].pipeline.counters.duplicate for worker in workers] == [0, 0]
+    assert sorted(ran) == ids
