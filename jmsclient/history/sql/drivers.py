@@ -23,8 +23,11 @@ SET_SAVEPOINT = "SAVEPOINT jmsclient_handler"
 RELEASE_SAVEPOINT = f"RELEASE {SET_SAVEPOINT}"
 ROLL_BACK_TO_SAVEPOINT = f"ROLLBACK TO {SET_SAVEPOINT}"
 USED_AFTER_RETURN_TEXT = "the handler has returned, so its transaction has ended; await all tasks that use the connection"
+_MIGRATE = "create them in a new migration, with jmsclient.contrib.alembic.create_tables or the SQL of"
+MISSING_OUTBOX_TEXT = f"the outbox tables do not exist: {_MIGRATE} jmsclient.outbox.schema"
+MISSING_OUTBOX_ADVICE = f"; {MISSING_OUTBOX_TEXT}, or restart with create=True. If they were dropped, restore the unsent messages"
 MISSING_TABLES_ADVICE = (
-    "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
+    f"; the history tables do not exist: {_MIGRATE} jmsclient.history.sql_tables.schema, or restart with create=True. "
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
 )
 
@@ -333,11 +336,10 @@ class history_errors:  # noqa: N801  # a class, because a generator-based contex
         if error is None or not isinstance(error, (*self._driver.errors, UnicodeEncodeError)):
             return
         cause = driver_error(error)
-        advice = (
-            MISSING_TABLES_ADVICE
-            if is_missing_table(cause, "jmsclient_")
-            else load(DIALECTS[self._driver.database]).advice_for(cause)
-        )
+        if is_missing_table(cause, "jmsclient_"):
+            advice = MISSING_OUTBOX_ADVICE if is_missing_table(cause, "jmsclient_outbox") else MISSING_TABLES_ADVICE
+        else:
+            advice = load(DIALECTS[self._driver.database]).advice_for(cause)
         text = f"the history's database: {type(error).__name__}: {error}{advice}"
         raise (DatabaseDisconnectedError(text) if self._driver.is_lost else history_error(text, error)) from error
 

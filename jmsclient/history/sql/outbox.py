@@ -27,13 +27,11 @@ from jmsclient.history.outbox import (
 )
 from jmsclient.history.sql import tables
 from jmsclient.history.sql.dialect import Dialect, Write, dialect_named, dialect_of
-from jmsclient.history.sql.drivers import Driver, Result, Transaction, driver_of, history_errors
+from jmsclient.history.sql.drivers import MISSING_OUTBOX_TEXT, Driver, Result, Transaction, driver_of, history_errors
 from jmsclient.history.sql.statements import KEY_INDEX, ORDER_INDEX
 
-TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
-MISSING_TABLES_TEXT = (
-    "the outbox tables do not exist; call Outbox.create_tables(), or run jmsclient.outbox.schema(dialect) in a migration"
-)
+TABLES = tables.OUTBOX_TABLES
+MISSING_TABLES_TEXT = f"{MISSING_OUTBOX_TEXT}. Unless the history has create=False, Outbox.create_tables() at startup does it too"
 COLUMNS = ("namespace", "trigger_id", "destination", "order_key", "envelope", "stored_at", "state")
 INSERT = f"INSERT INTO jmsclient_outbox ({', '.join(COLUMNS)}) VALUES "
 ROW = "(?, ?, ?, ?, ?, ?, ?)"
@@ -123,7 +121,7 @@ class SqlOutbox(OutboxStore):
     def prepare(self) -> None:
         if not self._exists():
             if not self._may_create:
-                raise ConfigurationError(MISSING_TABLES_TEXT)
+                raise ConfigurationError(f"{MISSING_OUTBOX_TEXT}, or remove create=False")
             with self._writing() as driver:
                 _create(driver)
         elif self._may_create:

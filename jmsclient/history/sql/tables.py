@@ -6,9 +6,11 @@ A database server has its own clock; SQLite uses the boot clock plus a stored of
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from jmsclient.events import emit
 from jmsclient.history.entries import Renew
 from jmsclient.history.sql.dialect import dialect_named, dialect_of
 from jmsclient.history.sql.drivers import Driver, driver_of, run
@@ -16,6 +18,9 @@ from jmsclient.history.sql.rows import Key
 from jmsclient.system.boot_clock import BootClock
 
 NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "jmsclient_clock")
+# Both lists are in the order of creation. The last table of each holds nothing that must last.
+HISTORY_TABLES = ("jmsclient_entries", "jmsclient_parked", "jmsclient_clock", "jmsclient_notices")
+OUTBOX_TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
 
 
 def schema(dialect: str) -> list[str]:
@@ -42,8 +47,26 @@ def create(connection: Any, statements: Sequence[str] = ()) -> None:
     """Run the given CREATE statements, or by default create all missing tables. Processes may call this concurrently."""
     dialect = dialect_of(connection)
     dialect.lock_schema(driver_of(connection))
-    for statement in statements or dialect.history_schema():
+    statements = statements or dialect.history_schema()
+    dropped = [*_dropped(connection, HISTORY_TABLES), *_dropped(connection, OUTBOX_TABLES)]
+    for statement in statements:
         run(connection, statement)
+    if recreated := [name for name in dropped if any(f"EXISTS {name} (" in statement for statement in statements)]:
+        text = (
+            f"recreated the missing {', '.join(recreated)}: entries, parked messages or unsent outbox messages may have been lost. "
+            "Restore them from a backup. If Alembic dropped them, import jmsclient.contrib.alembic in env.py"
+        )
+        emit("history", "tables_recreated", text, level=logging.WARNING, tables=recreated)
+
+
+def _dropped(connection: Any, names: Sequence[str]) -> list[str]:
+    """Return the missing tables that must have existed, because a table that is created together with them does."""
+    last = max((index for index, name in enumerate(names) if not missing(connection, [name])), default=None)
+    if last is None:
+        return []
+    # Without transactional DDL, another process may still be creating the later tables.
+    expected = names[:-1] if dialect_of(connection).has_transactional_ddl else names[:last]
+    return [name for name in expected if missing(connection, [name])]
 
 
 def is_in_memory(connection: Any) -> bool:

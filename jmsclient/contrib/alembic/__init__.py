@@ -1,0 +1,8 @@
+"""Alembic support. Import this package in `env.py`, so that autogenerate leaves the history and outbox tables alone."""
+
+from jmsclient.contrib.alembic import autogenerate
+from jmsclient.contrib.alembic.operations import create_tables, drop_tables
+
+__all__ = ["create_tables", "drop_tables"]
+
+autogenerate.ignore_our_tables()
