@@ -59,6 +59,7 @@ def config(address: str | None, form: str, **flags: object) -> None:
 def overridden_by_code(worker: Worker) -> list[str]:
     """Return a warning for each variable or settings file value that has no effect, because the code sets another value."""
     rows: list[dict[str, Any]] = _worker_rows(worker, TriggerTables())
+    rows = [row for row in rows if not _is_history_without_url(worker, row)]
     warnings = [
         f"{override['from']} is ignored, because {with_display_names(row['from'])} sets {row['setting']}"
         + ("" if row["value"] in (None, HIDDEN) else f" to {display_name(str(row['value']))}")
@@ -68,6 +69,12 @@ def overridden_by_code(worker: Worker) -> list[str]:
         if not override["from"].startswith(("the module", "trigger ")) and _may_differ(row["value"], override["value"])
     ]
     return list(dict.fromkeys(warnings))
+
+
+def _is_history_without_url(worker: Worker, row: dict[str, Any]) -> bool:
+    """Return whether the row is a history on the application's engine. The other commands find that through the setting."""
+    history = config_of(worker).settings(row["trigger"])["history"] if row["setting"] == "history" else None
+    return isinstance(history, DocumentHistory) and history.durable and history.display_url is None
 
 
 def _may_differ(value: Any, unparsed: Any) -> bool:

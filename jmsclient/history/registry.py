@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from importlib.metadata import EntryPoint, entry_points
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,8 @@ def _open(url: str, namespace: str, operation_timeout: float) -> DocumentHistory
     if colon and re.fullmatch(r"(?i)valkeys?(\+sentinel|\+cluster)?", scheme):
         return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{location}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
+        if scheme.lower().endswith("+asyncpg") and not _is_installed("psycopg") and _is_installed("asyncpg", "sqlalchemy"):
+            return _open_asyncpg("postgresql+asyncpg:" + location, namespace, operation_timeout)
         return _open_postgresql("postgresql:" + location, namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)(mysql|mariadb)(\+\w+)?", scheme):  # after the plugins, one of which may serve this scheme
         return _open_mysql("mysql:" + location, namespace, operation_timeout)
@@ -122,6 +125,38 @@ def _check_postgresql(url: str, settings: dict[str, Any]) -> None:
         raise ValueError
 
 
+def _invalid_postgresql_url(url: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"history {without_secrets(url)!r}: the URL is invalid; "
+        "expected postgresql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"
+    )
+
+
+def _is_installed(*packages: str) -> bool:
+    return all(map(find_spec, packages))
+
+
+def _open_asyncpg(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+    """Open SQLAlchemy's URL of an application that has no psycopg, so that the commands work there."""
+    from sqlalchemy import make_url
+    from sqlalchemy.exc import ArgumentError
+    from sqlalchemy.ext.asyncio import create_async_engine
+
+    from jmsclient.history.sql.store import SqlHistory
+
+    behind_pgbouncer = {"statement_cache_size": 0, "prepared_statement_cache_size": 0, "prepared_statement_name_func": lambda: ""}
+    try:
+        parsed = make_url(url)
+        _check_postgresql(url, {"host": parsed.host or "/", "dbname": parsed.database or "", "query": [*parsed.query.values()]})
+        engine = create_async_engine(parsed, connect_args=behind_pgbouncer)
+    except (ArgumentError, ValueError):  # the error's text may contain part of the password
+        raise _invalid_postgresql_url(url) from None
+    history = SqlHistory(engine, namespace=namespace, operation_timeout=operation_timeout)
+    history.transaction_styles = ()  # a handler's connection must not change its type when psycopg is installed
+    history.display_url = without_secrets(url)
+    return history
+
+
 def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     from jmsclient.history.sql.store import SqlHistory
 
@@ -129,17 +164,16 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
         import psycopg
         from psycopg import conninfo
     except ImportError as error:
+        other_driver = ", or write postgresql+asyncpg://" if _is_installed("asyncpg", "sqlalchemy") else ""
         raise ConfigurationError(
-            f"history {without_secrets(url)!r}: the package psycopg is not installed; run: pip install 'psycopg[binary]'"
+            f"history {without_secrets(url)!r}: the package psycopg is not installed; "
+            f"run: pip install 'psycopg[binary]'{other_driver}"
         ) from error
     try:
         settings: dict[str, Any] = {"connect_timeout": 2, "client_encoding": "UTF8", **conninfo.conninfo_to_dict(url)}
         _check_postgresql(url, settings)
     except (psycopg.Error, ValueError):  # the error's text may contain part of the password
-        raise ConfigurationError(
-            f"history {without_secrets(url)!r}: the URL is invalid; "
-            "expected postgresql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"
-        ) from None
+        raise _invalid_postgresql_url(url) from None
 
     def connect() -> psycopg.Connection:
         # Handlers use this connection too, and their prepared statements would collide behind PgBouncer.
