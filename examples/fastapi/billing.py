@@ -1,38 +1,29 @@
-"""A billing service: every order that a request commits gets exactly one invoice."""
+"""A billing service: every order gets exactly one invoice, which later falls due."""
 
-import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 
+import sentry_sdk
 from fastapi import FastAPI, HTTPException
+from models import Invoice, Order
 from pydantic import BaseModel
-from sqlalchemy import select
+from sqlalchemy import select, update
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from jmsclient import Worker, health
 from jmsclient.history import SqlHistory
 from jmsclient.outbox import Outbox
 
 CREDIT_LIMIT = 100_000
+PAYMENT_TERM = timedelta(days=14)
 
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Order(Base):
-    __tablename__ = "orders"
-    id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    cents: Mapped[int]
-
-
-class Invoice(Base):
-    __tablename__ = "invoices"
-    number: Mapped[int] = mapped_column(primary_key=True)
-    order_id: Mapped[int]
-    cents: Mapped[int]
+sentry_sdk.init()  # uses SENTRY_DSN
+engine = create_async_engine(os.environ["DATABASE_URL"], pool_pre_ping=True)
+history = SqlHistory(engine, namespace="billing", create=False)
+outbox = Outbox(history)
+worker = Worker(name="billing", history=history, outbox=outbox)  # uses JMSCLIENT_URL
 
 
 class NewOrder(BaseModel):
@@ -40,22 +31,20 @@ class NewOrder(BaseModel):
     cents: int
 
 
-engine = create_async_engine(os.environ["DATABASE_URL"], pool_pre_ping=True)
-history = SqlHistory(engine, namespace="billing")
-outbox = Outbox(history)
-worker = Worker(name="billing", history=history, outbox=outbox)  # uses JMSCLIENT_URL
-
-
 @worker.trigger("orders", concurrency=8, lease=5)
 async def bill(order: NewOrder, session: AsyncSession) -> None:
     session.add(Invoice(order_id=order.id, cents=order.cents))
+    await outbox.send_async("due", order, connection=session, delivery_delay=PAYMENT_TERM)
+
+
+@worker.trigger("due")
+async def mark_due(order: NewOrder, session: AsyncSession) -> None:
+    invoice = update(Invoice).where(Invoice.order_id == order.id)
+    await session.execute(invoice.values(due=True))
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with engine.begin() as connection:  # in production, use migrations
-        await connection.run_sync(Base.metadata.create_all)
-    await asyncio.to_thread(outbox.create_tables)
     async with worker:
         yield
     await engine.dispose()
@@ -77,7 +66,7 @@ async def place(order: NewOrder) -> None:
 
 
 @app.get("/orders/{order_id}/invoices")
-async def invoices(order_id: int) -> list[int]:
+async def invoices(order_id: int) -> list[dict[str, int | bool]]:
     async with AsyncSession(engine) as session:
-        numbers = select(Invoice.number).where(Invoice.order_id == order_id)
-        return list(await session.scalars(numbers))
+        found = await session.scalars(select(Invoice).filter_by(order_id=order_id))
+        return [{"cents": each.cents, "due": each.due} for each in found]

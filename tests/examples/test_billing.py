@@ -34,10 +34,12 @@ class Service:
 
     def __init__(self, folder, database_url, stack):
         self.broker_url, self.log = f"embedded:?store={folder / 'broker.db'}", folder / "log.txt"
-        self._environment = {**os.environ, "JMSCLIENT_URL": self.broker_url, "DATABASE_URL": database_url}
+        self._environment = {**os.environ, "JMSCLIENT_URL": self.broker_url, "DATABASE_URL": database_url, "SENTRY_DSN": ""}
         self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._output = stack.enter_context(self.log.open("w"))
         self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
+        migrate = [sys.executable, "-m", "alembic", "upgrade", "head"]
+        subprocess.run(migrate, cwd=EXAMPLES / "fastapi", env=self._environment, check=True, timeout=2 * TIMEOUT)
         self.start()
         stack.callback(self.kill)
 
@@ -107,7 +109,7 @@ def test_every_committed_order_gets_one_invoice_despite_kills_and_a_database_res
             request.result()
 
         history = stack.enter_context(open_history(database.url, namespace="billing", operation_timeout=TIMEOUT))
-        wait_until(lambda: not Outbox(history).backlog(), message=service.log.read_text)
+        wait_until(lambda: not any(queue.waiting for queue in Outbox(history).backlog()), message=service.log.read_text)
         all_completed = {"completed": len(COMMITTED)}
         wait_until(lambda: history.statistics() == all_completed, TIMEOUT * (3 + KILLS), message=history.statistics)
         assert len(client.get("/orders/1/invoices").json()) == 1
@@ -116,6 +118,7 @@ def test_every_committed_order_gets_one_invoice_despite_kills_and_a_database_res
 
         assert sorted(order for order, status in responses.items() if status == 202) == COMMITTED
         assert column("SELECT id FROM orders") == column("SELECT order_id FROM invoices") == COMMITTED
+        assert column("SELECT count(*) FROM jmsclient_outbox") == [len(COMMITTED)], "one delayed message per invoice"
         assert history.in_doubt() == []
         with jmsclient.connect(service.broker_url) as broker:
             assert list(broker.create_session().create_browser("DLQ")) == []

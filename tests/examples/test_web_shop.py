@@ -1,4 +1,4 @@
-"""Runs the tests of the FastAPI example, and runs the service under uvicorn with a broker that starts late (TR-72, IF-43)."""
+"""Runs the tests of the web shop example, and runs the service under uvicorn with a broker that starts late (TR-72, IF-43)."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ pytestmark = pytest.mark.timeout(300)  # the first test may have to download the
 
 
 @pytest.mark.slow
-def test_fastapi_example_tests_pass() -> None:
-    assert_tests_pass(["fastapi"])
+def test_web_shop_tests_pass() -> None:
+    assert_tests_pass(["web_shop"])
 
 
 @pytest.mark.real
-def test_fastapi_example_tests_pass_on_artemis(artemis_url: str) -> None:
-    assert_tests_pass(["fastapi"], f"--jms-url={artemis_url}")
+def test_web_shop_tests_pass_on_artemis(artemis_url: str) -> None:
+    assert_tests_pass(["web_shop"], f"--jms-url={artemis_url}")
 
 
 @pytest.mark.slow
@@ -45,7 +45,7 @@ def test_service_starts_without_its_broker_and_stops_gracefully(artemis_url: str
     order = {"id": 17, "article": "tea"}
     with Proxy(artemis_url) as proxy, socket.create_server(("127.0.0.1", 0)) as port:
         proxy.refusing = True
-        command = [sys.executable, "-m", "uvicorn", "web_shop:app", f"--app-dir={EXAMPLES / 'fastapi'}", "--loop=uvloop"]
+        command = [sys.executable, "-m", "uvicorn", "web_shop:app", f"--app-dir={EXAMPLES / 'web_shop'}", "--loop=uvloop"]
         server = subprocess.Popen(
             [*command, "--no-access-log", f"--fd={port.fileno()}"],
             pass_fds=[port.fileno()],
