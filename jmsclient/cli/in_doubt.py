@@ -1,16 +1,19 @@
 """`jmsclient in-doubt list|show|decide`: inspects and resolves parked In Doubt messages (TR-34).
 
 The commands need only the history, and never create its file. `decide` records the operator's decision in the history, and a worker
-that runs the trigger applies it.
+that runs the trigger applies it. Their memory does not depend on the number of parked messages.
 """
 
 from __future__ import annotations
 
 import getpass
 import os
+import re
 import socket
 import time
-from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,23 +22,29 @@ import click
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.parked_selection import Selection, still_undecided
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.cli.time_options import before_option, since_option
 from jmsclient.destination import with_display_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, printable
+from jmsclient.history.entries import Decide
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
 from jmsclient.transport.redaction import redact
-from jmsclient.trigger.state.parked_sends import check_can_send_again, outgoing_of, send_again
+from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again, outgoing_of
 
 if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
     from jmsclient.history.contract import ParkedMessage
 
-NO_LIMIT = 1_000_000_000
-PREVIEW_ROWS = 20
+TABLE_ROWS = 1000
+"""The number of rows that set a table's column widths. A longer table is printed while it is read."""
+CLOCK_TOLERANCE = 1.0
+"""The seconds by which the time of a parking, computed from its age, may be too late."""
+_ESCAPE = re.compile(r"\\(?:[nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
+_display_trigger = lru_cache(with_display_names)
 
 
 @click.group()
@@ -73,20 +82,27 @@ def list_parked(history: str | None, namespace: str, trigger: str | None, form: 
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger) if trigger else None
-        parked = store.decided(trigger, limit=NO_LIMIT) if decided else store.in_doubt(trigger)
-        if not parked:
+        scan = store.scan_parked(trigger, decided=decided)
+        if (first := next(scan, None)) is None:
             scope.print_hints(trigger)
-    total, parked = len(parked), _matching(parked, **criteria)
-    if form == "json":
-        print_json_lines(_summary(message) for message in parked)
-    elif total and not parked:
-        echo(f"none of the {total:,} messages matches the filters")
-    elif not parked:
-        text = "no decided messages are waiting" if decided else "no In Doubt messages"
-        text += f" of trigger {with_display_names(trigger)}" if trigger else ""
-        echo(f"{text} in namespace {namespace}" if scope.other_namespaces and not scope.triggers else text)
-    else:
-        _print_parked(parked, decided=decided)
+            text = "no decided messages are waiting" if decided else "no In Doubt messages"
+            text += f" of trigger {with_display_names(trigger)}" if trigger else ""
+            if form != "json":
+                echo(f"{text} in namespace {namespace}" if scope.other_namespaces and not scope.triggers else text)
+            return
+        total = 0
+
+        def counted() -> Iterator[ParkedMessage]:
+            nonlocal total
+            for message in chain([first], scan):
+                total += 1
+                yield message
+
+        parked = _matching(counted(), **criteria)
+        if form == "json":
+            print_json_lines(map(_summary, parked))
+        elif not _print_parked(parked, decided=decided):
+            echo(f"none of the {total:,} messages matches the filters")
 
 
 @in_doubt.command("show")
@@ -153,82 +169,87 @@ def decide_parked(
         raise click.UsageError("give either IDs or --all")
     if ids and any(value is not None for value in criteria.values()):
         raise click.UsageError("--reason, --since and --before filter --all, and cannot be combined with IDs")
+    if by == "":
+        raise ConfigurationError("by='': specify who decides; the name is stored with the message")
     decision = "new" if new else "duplicate" if duplicate else "send again"
-    with open_store(history, namespace) as store:
+    with open_store(history, namespace) as store, Selection() as selection:
         scope = HistoryScope(store)
-        # Find all messages first, so that an unknown id fails the command before any message is decided.
-        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]
+        # Select all messages first, so that an unknown id fails the command before any message is decided.
+        messages: Iterable[ParkedMessage] = [_find(store, scope, trigger, source, id_) for id_ in ids]
         if everything:
             trigger = scope.resolve(trigger) if trigger else None
-            messages = [message for message in _matching(store.in_doubt(trigger), **criteria) if source in (None, message.source)]
-        if not messages:
+            # Leave out messages that are parked during a long scan, because `--yes` has not confirmed them.
+            latest = time.time() + CLOCK_TOLERANCE
+            criteria["before"] = latest if criteria["before"] is None else min(latest, criteria["before"])
+            parked = store.scan_parked(trigger)
+            messages = (message for message in _matching(parked, **criteria) if source in (None, message.source))
+        for message in messages:
+            if send:
+                _check_can_send(message, everything=everything)
+            selection.add(message)
+        if not selection.count:
             scope.print_hints(trigger)
             echo("no In Doubt message matches", err=True)
             return 0
-        if send:
-            _check_can_send_all(messages, everything=everything)
         if everything or dry_run:
-            _print_preview(messages, decision)
+            _print_preview(selection, decision)
         if dry_run:
             return 0
         if everything and not yes:
-            click.confirm(f"Decide {len(messages):,} as {decision}?", abort=True, err=True)
-            messages = _still_undecided(store, trigger, messages)
-        return _decide(store, messages, decision, by if by is not None else current_user())
+            click.confirm(f"Decide {selection.count:,} as {decision}?", abort=True, err=True)
+        return _decide(store, selection, decision, by or current_user(), only_undecided=everything)
 
 
-def _matching(messages: list[ParkedMessage], reason: str | None, since: float | None, before: float | None) -> list[ParkedMessage]:
-    now = time.time()
-    return [
-        message
-        for message in messages
-        if reason in (None, message.reason)
-        and (since is None or now - message.age >= since)
-        and (before is None or now - message.age < before)
-    ]
+def _matching(
+    messages: Iterable[ParkedMessage], reason: str | None, since: float | None, before: float | None
+) -> Iterator[ParkedMessage]:
+    for message in messages:
+        parked_at = time.time() - message.age
+        if reason in (None, message.reason) and (since is None or parked_at >= since) and (before is None or parked_at < before):
+            yield message
 
 
-def _check_can_send_all(messages: list[ParkedMessage], *, everything: bool) -> None:
+def _check_can_send(message: ParkedMessage, *, everything: bool) -> None:
     try:
-        for message in messages:
-            check_can_send_again(message)
+        check_can_send_again(message)
     except IllegalStateError as error:
         if everything:
             raise click.ClickException(f"{error}; to select the others, add --reason send_in_doubt") from error
         raise
 
 
-def _print_preview(messages: list[ParkedMessage], decision: str) -> None:
-    _print_parked(messages[:PREVIEW_ROWS], decided=False)
-    if len(messages) > PREVIEW_ROWS:
-        echo(f"and {len(messages) - PREVIEW_ROWS:,} more")
-    for (trigger, reason), count in Counter((message.trigger, message.reason) for message in messages).most_common():
+def _print_preview(selection: Selection, decision: str) -> None:
+    _print_parked(selection.first, decided=False)
+    if more := selection.count - len(selection.first):
+        echo(f"and {more:,} more")
+    for (trigger, reason), count in selection.groups.most_common():
         echo(f"to decide as {decision}: {count:,} of {with_display_names(trigger)} ({reason})")
 
 
-def _still_undecided(store: DocumentHistory, trigger: str | None, previewed: list[ParkedMessage]) -> list[ParkedMessage]:
-    """Leave out the messages that were decided, or ran again, while the command waited for confirmation."""
-    undecided = {(message.trigger, message.source, message.id, message.attempt) for message in store.in_doubt(trigger)}
-    messages = [message for message in previewed if (message.trigger, message.source, message.id, message.attempt) in undecided]
-    if skipped := len(previewed) - len(messages):
-        echo(f"skipping {skipped:,} that changed after the preview", err=True)
-    return messages
+def _decide(store: DocumentHistory, selection: Selection, decision: str, user: str, *, only_undecided: bool) -> int:
+    """Record the decision for each message, and return the exit code. A message that is no longer parked is reported.
 
-
-def _decide(store: DocumentHistory, messages: list[ParkedMessage], decision: str, user: str) -> int:
-    """Record the decision for each message, and return the exit code. A message that is no longer parked is reported."""
-    exit_code = 0
-    for message in Progress("deciding", len(messages)).track(messages):
-        try:
-            if decision == "send again":
-                send_again(store, message, user)
+    With `only_undecided`, skip the messages that were decided, or ran again, after they were selected.
+    """
+    exit_code, stored_decision = 0, SEND_AGAIN if decision == "send again" else decision
+    progress = Progress("deciding", selection.count)
+    for page in selection.pages():
+        keys = still_undecided(store, page) if only_undecided else page
+        if skipped := len(page) - len(keys):
+            echo(f"skipping {skipped:,} that changed after the preview", err=True)
+            progress.total = (progress.total or 0) - skipped
+        commands = [
+            Decide(trigger=key.trigger, id=key.id, source=key.source, token="", decision=stored_decision, by=user) for key in keys
+        ]
+        lines = []
+        for key, reply in progress.track(zip(keys, store.exchange(commands) if commands else [], strict=True)):
+            trigger = _display_trigger(key.trigger)
+            if reply.done:
+                lines.append(f"{trigger} {key.id}: {decision}, decided by {user}")
             else:
-                store.decide(message.trigger, message.id, decision, user, source=message.source)
-        except IllegalStateError as error:
-            exit_code = 1
-            echo(with_display_names(str(error)), err=True)
-        else:
-            echo(f"{with_display_names(message.trigger)} {message.id}: {decision}, decided by {user}")
+                exit_code = 1
+                echo(f"no message {key.id!r} of trigger {trigger!r} is In Doubt: it may have been settled meanwhile", err=True)
+        echo(*lines)
     return exit_code
 
 
@@ -243,18 +264,8 @@ def current_user() -> str:
 
 def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, source: str | None, id_: str) -> ParkedMessage:
     """Return the parked message with this id, whether decided or not. Raises an error unless exactly one matches."""
-    from jmsclient.history.contract import stored_id
-
     trigger = scope.resolve(trigger, id_) if trigger else None
-    id_forms = (id_, stored_id(id_))
-    parked_messages = [
-        message
-        for message in (*store.in_doubt(trigger), *store.decided(trigger, limit=NO_LIMIT))
-        if source in (None, message.source)
-    ]
-    matches = [message for message in parked_messages if message.id in id_forms] or [
-        message for message in parked_messages if printable(message.id) == id_
-    ]  # The user may have copied the id from `list`, which escapes control characters.
+    matches = store.find_parked(id_, trigger, source=source) or _find_escaped(store, trigger, source, id_)
     unique = {(message.trigger, message.source): message for message in matches}
     candidates = list(unique.values())
     if not candidates:
@@ -275,6 +286,18 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
         sources = ", ".join(sorted(message.source for message in candidates))
         raise ConfigurationError(f"{id_!r} is parked under several id sources ({sources}); give --source")
     return candidates[0]
+
+
+def _find_escaped(store: DocumentHistory, trigger: str | None, source: str | None, id_: str) -> list[ParkedMessage]:
+    """Find an id that the user copied from `list`, which escapes control characters."""
+    unescaped = _ESCAPE.sub(lambda match: match[0].encode().decode("unicode_escape"), id_)
+    if unescaped == id_:
+        return []
+    if printable(unescaped) == id_ and (matches := store.find_parked(unescaped, trigger, source=source)):
+        return matches
+    # Only some of the backslashes may be escapes.
+    parked = chain(store.scan_parked(trigger), store.scan_parked(trigger, decided=True))
+    return [message for message in parked if source in (None, message.source) and printable(message.id) == id_]
 
 
 def open_store(url: str | None, namespace: str) -> DocumentHistory:
@@ -311,14 +334,22 @@ def _summary(message: ParkedMessage) -> dict[str, Any]:
     }
 
 
-def _print_parked(parked: list[ParkedMessage], *, decided: bool) -> None:
-    extra_columns = ("decision", "by", "decided") if decided else ()
-    print_table(
-        ("trigger", "id", "reason", "count", "age", "copies", *extra_columns), [_cells(message, decided) for message in parked]
-    )
+def _print_parked(parked: Iterable[ParkedMessage], *, decided: bool) -> bool:
+    """Print a table of the messages. Return False, and print nothing, if there are none."""
+    columns = ("trigger", "id", "reason", "count", "age", "copies", *(("decision", "by", "decided") if decided else ()))
+    rows = (_cells(message, decided) for message in parked)
+    first = list(islice(rows, TABLE_ROWS + 1))
+    if len(first) > TABLE_ROWS:
+        line = "  ".join(f"{{:{max(map(len, cells))}}}" for cells in zip(columns, *first, strict=True))
+        table = chain([columns], first, rows)
+        while lines := [line.format(*cells) for cells in islice(table, TABLE_ROWS)]:
+            echo(*lines)
+    elif first:
+        print_table(columns, first)
+    return bool(first)
 
 
 def _cells(message: ParkedMessage, decided: bool) -> list[str]:
-    trigger = with_display_names(message.trigger)
+    trigger = _display_trigger(message.trigger)
     cells = [trigger, message.id, message.reason, str(message.delivery_count), f"{message.age:.0f} s", str(message.copies)]
     return cells + ([message.decision or "", message.decided_by or "", f"{message.decided:.0f} s"] if decided else [])

@@ -19,14 +19,14 @@ class Progress:
     def __init__(self, activity: str, total: int | None = None) -> None:
         self.count = 0
         self._activity = activity
-        self._total = total
+        self.total = total
         self._reported_at = time.monotonic()
 
     def advance(self, count: int = 1) -> None:
         self.count += count
         if time.monotonic() - self._reported_at >= INTERVAL:
             self._reported_at = time.monotonic()
-            echo(f"{self._activity}: {self.count:,} {'so far' if self._total is None else f'of {self._total:,}'}", err=True)
+            echo(f"{self._activity}: {self.count:,} {'so far' if self.total is None else f'of {self.total:,}'}", err=True)
 
     def track(self, items: Iterable[T]) -> Iterator[T]:
         """Yield the items, and count each when the caller has finished with it."""

@@ -12,14 +12,14 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {
-    "in_doubt.messages": ("{message}", "Parked messages that wait for a decision"),
+    "in_doubt.messages": ("{message}", "Parked messages that wait for a decision; may be an estimate above 10,000"),
     "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
 }
 """The unit and description of each gauge."""
 QUERY_TIMEOUT = 2.0
 REFRESH_INTERVAL = 10.0
-"""Seconds for which the In Doubt gauges are cached, because their query reads every parked message."""
+"""Seconds for which the In Doubt gauges are cached, so that frequent scrapes do not load the history."""
 
 _lock = threading.Lock()
 _queries: WeakKeyDictionary[RunningTrigger, CachedQuery[dict[str, float]]] = WeakKeyDictionary()
@@ -54,5 +54,5 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
 
 
 def _in_doubt(history: DocumentHistory, trigger: str) -> dict[str, float]:
-    ages = [entry.age for entry in history.in_doubt(trigger)]
-    return {"in_doubt.messages": len(ages), "in_doubt.oldest": max(ages, default=0.0)}
+    count = history.count_parked(trigger)
+    return {"in_doubt.messages": count.messages, "in_doubt.oldest": count.oldest}

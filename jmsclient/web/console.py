@@ -61,7 +61,7 @@ class ConsoleApplication:
         views: dict[str, Callable[[Query], Json]] = {
             "now": lambda query: service.now(query.get("q", "")),
             "holders": lambda query: service.holders(query.get("destination", "")),
-            "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query)),
+            "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query), all_keys=query.get("keys") == "all"),
             "reasons": lambda query: service.messages.reasons(rescan="more" not in query),
             "dead-letters": lambda query: service.messages.dead_letters(query.get("reason", ""), _row_offset(query)),
             "outbox": lambda _: service.messages.outbox(),

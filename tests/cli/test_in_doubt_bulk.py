@@ -4,7 +4,7 @@ import click
 import pytest
 
 from jmsclient.cli.main import main
-from jmsclient.history import open_history
+from jmsclient.history import Claim, open_history
 
 ORDERS = "queue:///orders"
 
@@ -66,3 +66,35 @@ def test_unclear_selection_decides_nothing(history, capsys, arguments, expected)
     assert main(["in-doubt", "decide", *arguments.split()]) != 0
     assert expected in capsys.readouterr().err
     assert undecided(history) == "abc"
+
+
+def test_long_lists_and_decisions_work_page_by_page(history, monkeypatch, capsys):
+    monkeypatch.setattr("jmsclient.cli.in_doubt.TABLE_ROWS", 2)
+    monkeypatch.setattr("jmsclient.cli.parked_selection.PAGE_SIZE", 2)
+    monkeypatch.setattr("jmsclient.cli.parked_selection.MAX_MEMORY_BYTES", 1)
+    history.park(ORDERS, "d\n{}", source="uuid", token="t", envelope=b"", reason="timeout")
+    assert main(["in-doubt", "list"]) == 0
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines()] == ["id", "a", "b", "c", r"d\n{}"]
+    assert main(["in-doubt", "decide", "--all", "--new", "--yes", "--by", "ada"]) == 0
+    assert capsys.readouterr().out.count("new, decided by ada") == 4
+    assert [message.id for message in history.decided()] == ["a", "b", "c", "d\n{}"]
+
+
+def test_message_that_ran_and_was_parked_again_after_the_preview_is_not_decided(history, monkeypatch):
+    def confirm(*_, **__):
+        history.decide(ORDERS, "a", "new", "bob", source="uuid")
+        assert history.exchange([Claim(trigger=ORDERS, id="a", source="uuid", token="run", decided=True)])[0].done
+        history.park(ORDERS, "a", source="uuid", token="run", envelope=b"", reason="failed")
+
+    monkeypatch.setattr(click, "confirm", confirm)
+    assert main(["in-doubt", "decide", "--all", "--duplicate"]) == 0
+    assert undecided(history) == "a"
+
+
+@pytest.mark.parametrize(("id_", "typed"), [("a", "a"), ("é\x1b\n", r"é\x1b\n"), ("x\\n\n", r"x\n\n")])
+def test_one_id_is_looked_up_without_listing_the_others(history, monkeypatch, id_, typed):
+    history.park(ORDERS, id_, source="uuid", token="t", envelope=b"", reason="timeout")
+    if "\\" not in id_:  # only an id with both a backslash and a control character is ambiguous
+        monkeypatch.setattr(type(history), "scan_parked", None)
+    assert main(["in-doubt", "decide", typed, "--new"]) == 0
+    assert history.get(ORDERS, id_).decision == "new"

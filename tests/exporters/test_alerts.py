@@ -43,7 +43,7 @@ def test_in_doubt_gauges_report_count_and_oldest_age(tmp_path, monkeypatch):
             assert (metrics["in_doubt_messages"], metrics["handler_longest_seconds"]) == (1, 0)
             assert metrics["in_doubt_oldest_seconds"] > 0
             assert set(re.findall(r"jmsclient_(\w+)", RULES.read_text())) <= metrics.keys()
-            monkeypatch.setattr(history, "in_doubt", unavailable)
+            monkeypatch.setattr(history, "count_parked", unavailable)
             assert "in_doubt_messages" not in scrape(worker)
 
 

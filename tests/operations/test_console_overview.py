@@ -138,7 +138,7 @@ def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Sho
         raise HistoryUnavailableError("connection refused")
 
     monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 0.1)
-    monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", hang)
+    monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "count_parked", hang)
     assert shop.wait_for_problem("The history is not responding")["text"].startswith("No response for")
     now = shop.poll("now", lambda now: calls and now["destinations"]["items"] and now["triggers"])
     assert (now["counts"]["in_doubt"], calls) == (None, [1])

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.contract import DocumentHistory, ParkedCount
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
 from jmsclient.jms.connection import Connection, core_of
@@ -63,6 +63,15 @@ class Deployment:
         """Return the histories by display name. Raises the errors of `open_history`."""
         return self._histories
 
+    def parking_histories(self) -> list[DocumentHistory]:
+        """Return the histories that may have undecided messages, each store once. Raises the errors of `open_history`."""
+        histories = list(self.histories().values())
+        if len(histories) < 2:
+            return histories
+        # Two histories use the same store and namespace if they have the same oldest message.
+        oldest = ((next(history.scan_parked(page_size=1), None), history) for history in histories)
+        return list({(parked.trigger, parked.source, parked.id): history for parked, history in oldest if parked}.values())
+
     def outboxes(self) -> list[OutboxStore]:
         """Return the stores that may hold unsent messages. Raises the errors of `open_history`."""
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
@@ -83,6 +92,13 @@ class Deployment:
     def close(self) -> None:
         self._closed = True
         self.disconnect()
+
+
+def count_parked(histories: Iterable[DocumentHistory]) -> ParkedCount:
+    """Count the undecided messages of all these histories."""
+    counts = [history.count_parked() for history in histories]
+    oldest = max((count.oldest for count in counts), default=0.0)
+    return ParkedCount(sum(count.messages for count in counts), oldest, all(count.exact for count in counts))
 
 
 class WorkerDeployment(Deployment):

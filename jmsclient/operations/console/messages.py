@@ -5,22 +5,25 @@ Every call may block on a broker or a history, and may raise JmsClientError. Thr
 
 from __future__ import annotations
 
+import heapq
+import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from typing import TypeVar
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError
-from jmsclient.history.contract import NO_LIMIT, ParkedMessage
+from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.browse import parked_message, properties_of
 from jmsclient.operations.console.actions import ConsoleActions
 from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, FailureGroup, ListedLetter
-from jmsclient.operations.console.deployment import Deployment
+from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey
 from jmsclient.operations.console.outbox import REFUSED, group_of, group_rows, reason_of, refusals_by_key
 from jmsclient.operations.console.overview import Overview
@@ -34,10 +37,15 @@ from jmsclient.trigger.state.parked_sends import outgoing_of
 
 T = TypeVar("T")
 PAGE_SIZE = 100
+FIRST_KEYS = 1000
+"""The number of keys that come with the first page of parked messages, unless more are requested."""
 JOURNAL_TAIL_BYTES = 32 << 20
 """The number of bytes to read from the end of a journal. `jmsclient trace` reads the whole file."""
 MAX_SEARCH_DEPTH = 20_000
-"""The maximum number of messages on a destination for it to be searched, because a broker may block while it lists them."""
+"""The maximum number of messages on a destination for it to be searched, because a broker may block while it lists them.
+
+A search also reads at most this many parked messages.
+"""
 IN_DOUBT_REASONS = {
     "abandoned": "The worker stopped while handling this message. It may be partly processed.",
     "redelivered": "The message was redelivered, and no history records the earlier outcome.",
@@ -76,11 +84,22 @@ class MessageViews:
         self._actions = actions
         self._contents = contents
 
-    def in_doubt(self, after: int) -> Json:
-        """Return the messages that wait for a decision, oldest first. The first page lists `keys` for a bulk decision."""
-        parked = self._parked_messages()
-        keys = [] if after else [str(_key_of(message)) for message in parked[:MAX_LISTED_KEYS]]
-        return _page(parked, after, self._parked_row) | {"keys": keys}
+    def in_doubt(self, after: int, *, all_keys: bool = False) -> Json:
+        """Return the messages that wait for a decision, oldest first. `total` is an estimate unless `exact` is true.
+
+        The first page lists `keys` for a bulk decision: `FIRST_KEYS`, or `MAX_LISTED_KEYS` with `all_keys`.
+        """
+        histories = self._deployment.parking_histories()
+        count, after = count_parked(histories), min(after, sys.maxsize)
+        wanted = PAGE_SIZE if after else MAX_LISTED_KEYS if all_keys else FIRST_KEYS
+        rows: list[Json] = []
+        keys: list[str] = []
+        for parked in islice(islice(_oldest_first(histories), after, None), wanted):
+            if len(rows) < PAGE_SIZE:
+                rows.append(self._parked_row(parked))
+            keys.append(str(_key_of(parked)))
+        total = max(count.messages, after + len(keys)) if keys else count.messages
+        return {"total": total, "exact": count.exact, "items": rows, "keys": [] if after else keys}
 
     def outbox(self) -> Json:
         """Return the groups of refused outbox messages."""
@@ -112,7 +131,7 @@ class MessageViews:
         """Find messages by their full id. Parked, dead and refused messages also match a part of the id, or `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
         with trace.querying("The history"):
-            rows += [self._parked_row(item) for item in self._parked_messages() if self._matches(text, item.id, _message_of(item))]
+            rows += self._search_parked(text, trace.gaps)
         with trace.querying("The outbox"):
             refusals = refusals_by_key(self._deployment).items()
             rows += [self._refused_row(key, refusal) for key, refusal in refusals if self._matches(text, key.id, refusal.message)]
@@ -154,8 +173,8 @@ class MessageViews:
     def _stored_message(self, key: MessageKey) -> tuple[Json | None, Message | None]:
         """Return the row and the content of a message that is still parked, a dead letter or refused."""
         if key.kind == "parked":
-            for parked in self._parked_messages(key.trigger, decided=True):
-                if _key_of(parked) == key:
+            for history in self._deployment.histories().values():
+                for parked in history.find_parked(key.id, key.trigger, source=key.part):
                     return self._parked_row(parked), _message_of(parked)
         elif key.kind == "dead" and (match := self._letters.find(key)):
             return _dead_letter_row(match[1]) | _failure_fields(*match), match[1].message
@@ -189,18 +208,23 @@ class MessageViews:
                 with trace.querying("The broker"):
                     trace.query_broker(self._deployment.connection(), [parse_destination(row["key"])])
 
-    def _parked_messages(self, trigger: str | None = None, *, decided: bool = False) -> list[ParkedMessage]:
-        by_key: dict[MessageKey, ParkedMessage] = {}
-        for history in self._deployment.histories().values():
-            undecided = [
-                replace(parked, decision=None) for parked in history.in_doubt(trigger)
-            ]  # Clear the decision, because the entry of an abandoned handler run may still carry an earlier decision.
-            by_key |= {
-                _key_of(parked): parked for parked in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)
-            }
-        return sorted(by_key.values(), key=lambda parked: -parked.age)
+    def _search_parked(self, text: str, gaps: list[str]) -> list[Json]:
+        """Search the oldest undecided messages, and look up a full id among the others."""
+        histories = self._deployment.parking_histories()
+        parked = _oldest_first(histories)
+        matches = (item for item in islice(parked, MAX_SEARCH_DEPTH) if self._matches(text, item.id, _message_of(item)))
+        rows = {_key_of(item): self._parked_row(item) for item in matches}
+        if next(parked, None) is not None:
+            gaps.append(
+                f"Only the oldest {MAX_SEARCH_DEPTH:,} In Doubt messages were searched. The others are found by their full id."
+            )
+            found = [item for history in histories for item in history.find_parked(text) if item.decision is None or item.abandoned]
+            rows = {_key_of(item): self._parked_row(item) for item in found} | rows
+        return list(rows.values())
 
     def _parked_row(self, parked: ParkedMessage) -> Json:
+        if parked.abandoned:  # its entry still carries the decision that led to the abandoned run
+            parked = replace(parked, decision=None)
         message, state = _message_of(parked), "in_doubt" if parked.decision is None else "decided"
         hint, message_id = (self._contents.hint(message), message.message_id) if message else ("", None)
         text = IN_DOUBT_REASONS.get(parked.reason, as_text(parked.reason))
@@ -245,6 +269,11 @@ def _failure_fields(group: FailureGroup, letter: ListedLetter) -> Json:
         "text": group.summary["error"] + (f": {as_text(error_text)}" if error_text else ""),
         "traceback": group.summary["traceback"],
     }
+
+
+def _oldest_first(histories: Sequence[DocumentHistory]) -> Iterator[ParkedMessage]:
+    scans = [history.scan_parked() for history in histories]
+    return iter(heapq.merge(*scans, key=lambda parked: time.time() - parked.age))
 
 
 def _key_of(parked: ParkedMessage) -> MessageKey:

@@ -15,7 +15,7 @@ from jmsclient.destination import with_display_names
 from jmsclient.events import latest_warnings
 from jmsclient.history.outbox import APPLICATION, OutboxQueue
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
-from jmsclient.operations.console.deployment import Deployment
+from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.polled_query import PolledQuery
 from jmsclient.operations.console.problems import Problem, find_problems, headline_of
@@ -183,14 +183,13 @@ class Overview:
 
     def _query_histories(self) -> Json:
         items = []
-        ages: dict[tuple[str, str, str], float] = {}
         for name, history in self._deployment.histories().items():
             started = time.monotonic()
             history.lookup_many("probe", [("probe", "probe")])
             items.append({"name": name, "seconds": time.monotonic() - started})
-            if history.durable:
-                ages |= {(parked.trigger, parked.source, parked.id): parked.age for parked in history.in_doubt()}
-        return {"items": items, "in_doubt": len(ages), "in_doubt_since": time.time() - max(ages.values(), default=0), "error": None}
+        count = count_parked(history for history in self._deployment.parking_histories() if history.durable)
+        in_doubt = {"in_doubt": count.messages, "in_doubt_exact": count.exact, "in_doubt_since": time.time() - count.oldest}
+        return {"items": items, **in_doubt, "error": None}
 
 
 def _worker_row(process: ProcessSnapshot) -> Json:

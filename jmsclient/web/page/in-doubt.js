@@ -1,10 +1,14 @@
 /* The In Doubt view, in which an operator decides whether parked messages were processed. */
 
+import { showStatus } from "./dialogs.js";
 import { button } from "./elements.js";
 import { emptyState, listHeader, messageRows, refreshButton, selectionBar, splitView } from "./lists.js";
 import { decide, messageView } from "./message.js";
+import { get } from "./session.js";
 import { hashFor, page, render } from "./state.js";
 import { number, pluralize } from "./words.js";
+
+const MAX_SELECTED = 5000; // the most keys that the server lists
 
 export function inDoubtView() {
 	const { list } = page;
@@ -34,6 +38,16 @@ export function inDoubtView() {
 /** Return the button that selects the undecided messages of the list, including those on pages that are not loaded. */
 function selectAllButton(list) {
 	const keys = (list?.keys ?? []).filter((key) => !page.handled.has(key));
-	const label = `Select ${list?.keys?.length < list?.total ? "the first" : "all"} ${number(keys.length)}`;
-	return keys.length > 1 && button(label, () => (keys.forEach((key) => page.selected.add(key)), render()), { class: "plain" });
+	const count = keys.length + Math.max(0, Math.min(list?.total, MAX_SELECTED) - list?.keys?.length);
+	const label = `Select ${list?.total > MAX_SELECTED ? "the first" : "all"} ${number(count)}`;
+	return count > 1 && button(label, () => selectAll(list).catch((error) => showStatus(error.message, true)), { class: "plain" });
+}
+
+/** A long list comes with only its first keys. Request the others, but no more than the list had when it was shown. */
+async function selectAll(list) {
+	const { keys } = list.keys.length < list.total ? await get("in-doubt", { keys: "all" }) : list;
+	if (page.path[0] !== "in-doubt") return;
+	const gone = keys === list.keys ? 0 : list.keys.filter((key) => page.handled.has(key)).length;
+	for (const key of keys.slice(0, list.total - gone)) if (!page.handled.has(key)) page.selected.add(key);
+	render();
 }
