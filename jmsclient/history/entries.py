@@ -66,7 +66,8 @@ class StoredEntry:
     """An entry as a store keeps it. Times are absolute, in seconds on the store's clock.
 
     Attributes:
-        lease_until: The end of the lease. None locks the entry until `expires_at` (TR-41).
+        lease_until: The end of the lease. None locks the entry until `expires_at` (TR-41). While the entry `is_waiting`,
+            this is the time of its parking, by which SQL stores order it.
         before: The entry that the current claim replaced. A repeated claim returns it, and undoing the claim restores it.
         by: The token of the last `Release` or `Park` command, which may differ from the entry's own token. It identifies a repeat
             of that command, so that the repeat has no effect (TR-39).
@@ -100,6 +101,11 @@ class StoredEntry:
     def keeps_copy(self) -> bool:
         """Whether a copy of the message is stored with this entry. Such an entry does not expire until it is completed (TR-34)."""
         return self.expires_at == math.inf and self.state not in (State.COMPLETED, State.JOINED)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the message is parked, and waits for a decision or for its first run after one."""
+        return self.state is State.IN_DOUBT and self.decision != "join"
 
     def is_expired_join(self, now: float) -> bool:
         """Return whether this is a join set that did not get all its members in time (TR-63)."""
@@ -327,7 +333,7 @@ def _decide(stored: StoredEntry | None, command: Decide, now: float) -> tuple[St
         stored,
         state=State.IN_DOUBT,
         before=None,
-        lease_until=now,
+        lease_until=stored.lease_until if stored.is_waiting else now,
         decision=command.decision,
         decided_by=command.by,
         decided_at=now,

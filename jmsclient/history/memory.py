@@ -6,18 +6,25 @@ soon as its `history_ttl` has passed (TR-44). A background thread removes expire
 
 from __future__ import annotations
 
+import heapq
+import math
 import threading
+from bisect import bisect_left, bisect_right, insort
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from itertools import count, islice, product
 from typing import NamedTuple
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import positions
-from jmsclient.history.contract import DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, StoredEntry, apply, copy_change
+from jmsclient.history.contract import ParkedMessage
+from jmsclient.history.cursors import Place
+from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, State, StoredEntry, apply, copy_change
 from jmsclient.history.memory_outbox import MemoryOutbox
+from jmsclient.history.paging import Listed, PagedHistory
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.precise_time import precise
 
@@ -25,6 +32,7 @@ SWEEP_BATCH_SIZE = 512
 """The number of entries that a sweep checks before it releases the lock."""
 
 Key = tuple[str, str, str]
+_parkings = count()
 
 
 class Record(NamedTuple):
@@ -33,9 +41,70 @@ class Record(NamedTuple):
     stored: StoredEntry
     copy: Park | None
     parked_at: float
+    number: int = 0
+    """The place of the copy in the order of parking."""
+
+    @property
+    def group(self) -> str:
+        """The list of the index that has this record. Whether an "other" record is listed depends on the time."""
+        if not self.stored.is_waiting:
+            return "other"
+        return "undecided" if self.stored.decision is None else "decided"
+
+    def is_due(self, now: float) -> bool:
+        """Return whether the message has a decision that waits for a worker."""
+        return self.stored.decision is not None and self.stored.locked_until <= now
 
 
-class MemoryHistory(DocumentHistory):
+class MemoryParkedIndex:
+    """The `ParkedIndex` of a `MemoryHistory`. `reading` holds the history's lock and provides its time."""
+
+    def __init__(self, records: dict[Key, Record], reading: Callable[[], AbstractContextManager[float]]) -> None:
+        self._records = records
+        self._reading = reading
+        self._places: dict[tuple[str, str], list[Place]] = {}
+        """The sorted places of the records that have a copy, by trigger and `Record.group`."""
+        self._sources: set[str] = set()
+
+    def move(self, key: Key, old: Record | None, new: Record | None) -> None:
+        """Record that a record was replaced. Requires the history's lock."""
+        if old is not None and old.copy is not None:
+            places = self._places[key[0], old.group]
+            del places[bisect_left(places, Place(old.number, *key))]
+        if new is not None and new.copy is not None:
+            self._sources.add(key[1])
+            insort(self._places.setdefault((key[0], new.group), []), Place(new.number, *key))
+
+    def triggers(self) -> list[str]:
+        with self._reading():
+            return sorted({trigger for trigger, _ in self._places})
+
+    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+        with self._reading() as now:
+            groups = (self._after(after, group) for group in ("decided" if decided else "undecided", "other"))
+            records = (self._records[place[1:]] for place in heapq.merge(*groups))
+            listed = (record for record in records if (record.is_due(now) if decided else record.stored.is_undecided(now)))
+            page = list(islice(listed, limit))
+        return [(record.number, _parked_message(record, now)) for record in page]
+
+    def count(self, trigger: str) -> tuple[int, bool]:
+        with self._reading() as now:
+            others = (self._records[place[1:]].stored for place in self._places.get((trigger, "other"), ()))
+            return len(self._places.get((trigger, "undecided"), ())) + sum(stored.is_undecided(now) for stored in others), True
+
+    def find(self, trigger: str, source: str | None, ids: Collection[str]) -> list[ParkedMessage]:
+        with self._reading() as now:
+            keys = product([trigger], self._sources if source is None else [source], ids)
+            records = list(filter(None, map(self._records.get, keys)))
+        listed = [record for record in records if record.copy and (record.is_due(now) or record.stored.is_undecided(now))]
+        return [_parked_message(record, now) for record in listed]
+
+    def _after(self, after: Place, group: str) -> Iterator[Place]:
+        places = self._places.get((after.trigger, group), [])
+        return map(places.__getitem__, range(bisect_right(places, after), len(places)))
+
+
+class MemoryHistory(PagedHistory):
     """A history that is not durable. Thread-safe, because one lock covers each exchange. `clock` provides the store's time."""
 
     def __init__(self, *, namespace: str | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
@@ -43,6 +112,7 @@ class MemoryHistory(DocumentHistory):
         self._clock = precise(clock)
         self._lock = threading.Lock()  # guards `_records`, and is never held during I/O
         self._records: dict[Key, Record] = {}
+        self._parked_index: MemoryParkedIndex = MemoryParkedIndex(self._records, self._reading)
         self._closed = False
         self.outbox: MemoryOutbox = MemoryOutbox(clock)
         self._sweeper = Sweeper(clock, self.purge_expired)
@@ -64,21 +134,6 @@ class MemoryHistory(DocumentHistory):
             now = self._clock.monotonic()
             records = self._find(keys, now)
         return [None if record is None else record.stored.to_entry(now) for record in records]
-
-    def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        with self._lock:
-            self._check_open()
-            now = self._clock.monotonic()
-            records = self._parked_records(trigger)
-        return [_parked_message(record, now) for record in records if record.stored.is_undecided(now)]
-
-    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        with self._lock:
-            self._check_open()
-            now = self._clock.monotonic()
-            records = self._parked_records(trigger)
-        ready = [record for record in records if record.stored.decision is not None and record.stored.locked_until <= now]
-        return [_parked_message(record, now) for record in ready[:limit]]
 
     def purge_expired(self) -> int:
         removed = 0
@@ -132,13 +187,16 @@ class MemoryHistory(DocumentHistory):
         elif after is not before:
             if isinstance(command, Complete) and command.outgoing:
                 self.outbox.add(command.trigger, command.outgoing)
-            self._records[key] = _updated_record(after, record, command, now)
+            self._records[key] = updated = _updated_record(after, record, command, now)
+            if after.expires_at == math.inf or (record is not None and record.copy is not None):
+                self._parked_index.move(key, record, updated)
         return reply
 
-    def _parked_records(self, trigger: str | None) -> list[Record]:
-        """Return the records that have a parked copy of their message, oldest first."""
-        records = [record for key, record in self._records.items() if record.copy is not None and trigger in (None, key[0])]
-        return sorted(records, key=lambda record: record.parked_at)
+    @contextmanager
+    def _reading(self) -> Iterator[float]:
+        with self._lock:
+            self._check_open()
+            yield self._clock.monotonic()
 
     def _find(self, keys: Iterable[Key], now: float) -> list[Record | None]:
         return [self._unexpired(key, now) for key in keys]
@@ -156,7 +214,7 @@ def _updated_record(after: StoredEntry, record: Record | None, command: Command,
     """Return the record after a command. The first parked copy of the message is kept until the entry is completed."""
     change = copy_change(None if record is None else record.stored, after, command)
     if change == "put":
-        return Record(after, _parked_copy(command), now)
+        return Record(after, _parked_copy(command), now, next(_parkings))
     if change == "add":
         assert record is not None
         assert record.copy is not None
@@ -173,7 +231,7 @@ def _parked_copy(command: Command) -> Park:
 
 
 def _parked_message(record: Record, now: float) -> ParkedMessage:
-    stored, copy, parked_at = record
+    stored, copy, parked_at, _ = record
     assert copy is not None
     return ParkedMessage(
         trigger=copy.trigger,
@@ -189,4 +247,5 @@ def _parked_message(record: Record, now: float) -> ParkedMessage:
         decision=stored.decision,
         decided_by=stored.decided_by,
         decided=0.0 if stored.decided_at is None else now - stored.decided_at,
+        abandoned=stored.state is State.PROCESSING,
     )

@@ -52,7 +52,7 @@ class KeyLayout:
 
     def __init__(self, namespace: str, *, is_cluster: bool = False) -> None:
         self._namespace = escaped(namespace)
-        self._is_cluster = is_cluster
+        self.is_cluster = is_cluster
         self.entries = f"{PREFIX}:entry:{{{self._namespace}:*"
         """The SCAN pattern that matches the key of every full entry, and the roots and buckets of compact entries."""
         self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
@@ -81,10 +81,10 @@ class KeyLayout:
         return _compact_root(self._namespace, trigger)
 
     def mark(self, trigger: str) -> str:
-        return f"{PREFIX}:mark:{self.tag(trigger)}" if self._is_cluster else LOSS_MARK_KEY
+        return f"{PREFIX}:mark:{self.tag(trigger)}" if self.is_cluster else LOSS_MARK_KEY
 
     def triggers(self, trigger: str) -> str:
-        return f"{PREFIX}:triggers:{self.tag(trigger)}" if self._is_cluster else self.all_triggers
+        return f"{PREFIX}:triggers:{self.tag(trigger)}" if self.is_cluster else self.all_triggers
 
 
 def namespaces_of(entry_keys: Iterable[bytes]) -> dict[str, set[str]]:
@@ -276,7 +276,7 @@ def _text(value: bytes | None) -> str | None:
 
 
 def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
-    parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, decided_by, decided_at = values
+    parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, decided_by, decided_at, state, _ = values
     tag, _, source_and_id = key.decode("utf-8", "surrogatepass").partition("}:")
     source, _, id_ = source_and_id.partition(":")
     return ParkedMessage(
@@ -293,6 +293,7 @@ def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
         decision=_text(decision),
         decided_by=_text(decided_by),
         decided=max(0, now - int(decided_at or now)) / 1_000_000,
+        abandoned=state == b"processing",
     )
 
 

@@ -344,6 +344,9 @@ local function create_slow_verbs()
     return (entry.s == 'processing' or entry.s == 'retrying') and is_free
   end
 
+  -- Each parking of a call gets its own microsecond, so that the index keeps their order.
+  local parked_at = now - 1
+
   function slow_verbs.park(key, token, template)
     local reason, count, owner, envelope, index = template[1], template[2], optional(template[3]), template[4], template.index
     local entry = load(key, token, template)
@@ -358,11 +361,13 @@ local function create_slow_verbs()
     elseif current.s ~= 'in_doubt' then
       drop_previous(key, current)
       call('HDEL', key, 'k', 'q', 'z')
-      local fields = {'s', 'in_doubt', 'r', reason, 'l', NOW, 'u', NOW, 'y', token, 'e', envelope, 'd', count, 'p', NOW}
+      parked_at = parked_at + 1
+      local time = integer_text(parked_at)
+      local fields = {'s', 'in_doubt', 'r', reason, 'l', NOW, 'u', NOW, 'y', token, 'e', envelope, 'd', count, 'p', time}
       if not entry then add_field(fields, 'w', owner) end
       call('HSET', key, unpack(fields))
       call('PERSIST', key)
-      call('ZADD', index, NOW, key)
+      call('ZADD', index, time, key)
       call('SADD', KEYS[1], index)
     elseif current.y ~= token then
       call('HSET', key, 'y', token, 'u', NOW, 'n', tonumber(current.n or '0') + 1)

@@ -22,8 +22,9 @@ import redis
 from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.errors import ConfigurationError, HistoryDataError, HistoryUnavailableError
-from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage, Sent, new_token
+from jmsclient.history.contract import OPERATION_TIMEOUT, ParkedMessage, Sent, new_token
 from jmsclient.history.entries import Command, CommandBatch, Entry, Release, Reply, State
+from jmsclient.history.paging import PagedHistory
 from jmsclient.history.positions import SOURCE as POSITION
 from jmsclient.history.redis.compact import CompactionGate, is_bucket, lookup_requests, unexpired
 from jmsclient.history.redis.durability import (
@@ -37,20 +38,17 @@ from jmsclient.history.redis.durability import (
 from jmsclient.history.redis.encoding import (
     ALL_ENTRIES_PATTERN,
     ENTRY_FIELDS,
-    PARKED_FIELDS,
     KeyLayout,
     ScriptCall,
     TemplateCache,
     decode_lookup,
-    decode_parked,
     decode_replies,
-    is_ready_to_apply,
-    is_undecided,
     namespaces_of,
     source_of,
 )
 from jmsclient.history.redis.notices import RedisNoticeBoard
 from jmsclient.history.redis.outbox import RedisOutbox
+from jmsclient.history.redis.parked import RedisParkedIndex
 from jmsclient.history.redis.scripts import SCRIPT, PendingCalls, ScriptRunner
 from jmsclient.history.redis.servers import (
     REDIS_ERRORS,
@@ -66,7 +64,6 @@ from jmsclient.history.redis.size import GrowthCheck, SizeSurvey
 from jmsclient.history.redis.url import ConfirmPolicy, parse_address
 from jmsclient.history.size import HistorySize
 
-READ_BATCH_SIZE = 100
 MARK_REFRESH_INTERVAL = 4.0
 MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
 """The minimum and the default of the server's `proto-max-bulk-len` setting, in bytes."""
@@ -75,7 +72,7 @@ T = TypeVar("T")
 
 
 @forward_deprecated_members
-class RedisHistory(DocumentHistory):
+class RedisHistory(PagedHistory):
     """A `DocumentHistory` on Redis or Valkey. Thread-safe.
 
     Args:
@@ -119,6 +116,7 @@ class RedisHistory(DocumentHistory):
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
         self._compaction = CompactionGate(self.notices, display_name, enabled=compact)
         self._growth = GrowthCheck(self._connections, self._keys, RedisNoticeBoard("", self._evaluate), display_name)
+        self._parked_index: RedisParkedIndex = RedisParkedIndex(self._keys, self._query, self._checked, self._indexes)
         self.outbox = RedisOutbox(namespace, self._evaluate, self._scan, self._existing)
 
     @classmethod
@@ -197,28 +195,16 @@ class RedisHistory(DocumentHistory):
         return entries
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        parked: list[ParkedMessage] = []
-        listed_at: int | None = None
-        for index in self._indexes(trigger):
-            server_time, keys = self._query(index, [("TIME",), ("ZRANGE", index, 0, -1)])
-            # Use the same time for all triggers, so that the ages of their messages are comparable.
-            listed_at = now = self._microseconds(server_time) if listed_at is None or self._servers.is_cluster else listed_at
-            parked += self._read_parked(index, keys, now, is_undecided)
-        return sorted(parked, key=lambda message: -message.age)
+        return sorted(self._parked_index.all_undecided(self._parked_triggers(trigger)), key=lambda message: -message.age)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         # Run the periodic checks here, because a trigger calls this method regularly even while it is idle.
         if trigger is not None:
             self._check_durability(self._keys.mark(trigger))
-        parked: list[ParkedMessage] = []
-        for index in self._indexes(trigger):
-            (server_time,) = self._query(index, [("TIME",)])
-            now = self._microseconds(server_time)
-            (keys,) = self._query(index, [("ZREVRANGEBYSCORE", index, "(0", -now, "LIMIT", 0, limit)])
-            parked += self._read_parked(index, keys, now, is_ready_to_apply)
+        parked = super().decided(trigger, limit=limit)
         with suppress(HistoryUnavailableError):  # a full server refuses notices, but its decisions must still be applied
             self._call(self._growth.check)
-        return sorted(parked, key=lambda message: -message.age)[:limit]
+        return parked
 
     def triggers_with_decisions(self, triggers: Sequence[str]) -> list[str]:
         # Query each trigger, because each has its own index and loss mark.
@@ -469,10 +455,8 @@ class RedisHistory(DocumentHistory):
             raise translate_error(self._display_name, server_time) from server_time
         return int(server_time[0]) * 1_000_000 + int(server_time[1])
 
-    def _indexes(self, trigger: str | None) -> list[bytes]:
-        """Return the keys of the indexes of parked messages, for one trigger or for all triggers."""
-        if trigger is not None:
-            return [self._keys.index(trigger)]
+    def _indexes(self) -> list[bytes]:
+        """Return the keys of all indexes of parked messages. On a cluster, this scans the keys."""
         set_keys: list[bytes | str] = [self._keys.all_triggers]
         if self._servers.is_cluster:
             pools = self._call(self._servers.pools)
@@ -498,19 +482,6 @@ class RedisHistory(DocumentHistory):
                 yield keys
             if cursor == 0:
                 return
-
-    def _read_parked(
-        self, index: bytes, keys: Any, now: int, predicate: Callable[[bytes, bool, bool], bool]
-    ) -> Iterator[ParkedMessage]:
-        if isinstance(keys, Exception):
-            raise translate_error(self._display_name, keys) from keys
-        for start in range(0, len(keys), READ_BATCH_SIZE):
-            chunk = keys[start : start + READ_BATCH_SIZE]
-            for key, values in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
-                if isinstance(values, list) and values[0] is not None:  # skip a message that was settled after it was listed
-                    state, lease = values.pop(-2), values.pop()
-                    if predicate(state, values[7] is not None, int(lease or 0) <= now):
-                        yield decode_parked(key, values, now)
 
 
 def _raise(error: HistoryUnavailableError) -> list[list[Reply]]:

@@ -9,7 +9,8 @@ from itertools import compress, groupby
 from typing import Any, cast
 
 from jmsclient.errors import LeaseLostError
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
+from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Renew, Reply, State, StoredEntry, apply
+from jmsclient.history.paging import ParkingClock
 from jmsclient.history.sql import statements, tables
 from jmsclient.history.sql.dialect import Write, dialect_of
 from jmsclient.history.sql.drivers import Driver
@@ -25,13 +26,20 @@ class EntryBatch:
     """
 
     def __init__(
-        self, driver: Driver, namespace: str, store_clock: tables.StoreClock, outbox: SqlOutbox, in_snapshot: set[tuple[Key, str]]
+        self,
+        driver: Driver,
+        namespace: str,
+        store_clock: tables.StoreClock,
+        outbox: SqlOutbox,
+        in_snapshot: set[tuple[Key, str]],
+        parking_clock: ParkingClock,
     ) -> None:
         self._driver = driver
         self._namespace = namespace
         self._store_clock = store_clock
         self._outbox = outbox
         self._in_snapshot = in_snapshot
+        self._parking_clock = parking_clock
         self._dialect = dialect_of(driver)
         # For a server, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
@@ -122,6 +130,7 @@ class EntryBatch:
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
+        now = self._parking_clock.next(now) if isinstance(command, Park) else now
         old_entry = self._read(key, now)
         new_entry, reply = apply(old_entry, command, now, cautious=cautious)
         if new_entry is old_entry:

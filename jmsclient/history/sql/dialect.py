@@ -15,7 +15,7 @@ from jmsclient.history.sql.drivers import Driver, Result, driver_of
 from jmsclient.history.sql.marks import ServerMark, ServerState
 from jmsclient.history.sql.monitor import HandlerMonitor
 from jmsclient.history.sql.rows import Key, RowWriter
-from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
+from jmsclient.history.sql.statements import CREATE_PARKED_INDEX, KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
 
 D = TypeVar("D", bound=Driver)
 Write = tuple[str, Sequence[Any]]
@@ -57,6 +57,13 @@ class Dialect(ABC, Generic[D]):
     writer: RowWriter = WRITER
     post_notice: str = POST_NOTICE
     position_in_envelope = "instr(envelope, ?)"
+    add_parked_index = CREATE_PARKED_INDEX
+    """The statement that adds `PARKED_INDEX` to an older table. On a server, it blocks no writer, and needs autocommit."""
+    index_hint = ""
+    """The clause that makes a query use the index `{}`."""
+    parked_order = "lease_until"
+    parked_after = "({}, source, id) > (:time, :source, :id)"
+    """The forms of the order and of a page's start that the database reads from `PARKED_INDEX`."""
 
     # -- tables -------------------------------------------------------------------------------------------------------
 
@@ -189,6 +196,10 @@ class Dialect(ABC, Generic[D]):
 
     def read(self, driver: D, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         """Return the stored entries of these keys, including expired ones."""
+        raise NotImplementedError
+
+    def estimate_rows(self, query: Callable[[str], Sequence[Any]], select: str) -> int:
+        """Return the number of rows that the planner expects from `select`."""
         raise NotImplementedError
 
     def server_time(self, driver: D) -> float:

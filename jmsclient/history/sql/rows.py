@@ -58,7 +58,7 @@ def _from_json(text: str) -> StoredEntry:
 
 def parked_from_row(row: Sequence[Any], now: float) -> ParkedMessage:
     """Return the parked message for a row of the query that joins parked messages with their entries."""
-    trigger, id_, source, reason, delivery_count, parked_at, copies, owner, attempt, envelope, decision, by, decided_at = row
+    trigger, id_, source, reason, delivery_count, parked_at, copies, owner, attempt, envelope, decision, by, decided_at = row[:13]
     return ParkedMessage(
         trigger=trigger,
         id=id_,
@@ -73,6 +73,7 @@ def parked_from_row(row: Sequence[Any], now: float) -> ParkedMessage:
         decision=decision,
         decided_by=by,
         decided=0.0 if decided_at is None else max(0.0, now - decided_at),
+        abandoned="processing" in row[13:],
     )
 
 

@@ -32,6 +32,10 @@ _PARKED = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.
     AND p.namespace = ? AND (? = '' OR p.trigger_id = ?) AND {} ORDER BY p.parked_at, p.trigger_id, p.id LIMIT ?"""
 UNDECIDED = _PARKED.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= ?)")
 DECIDED = _PARKED.format("e.decision IS NOT NULL AND e.lease_until <= ?")
+PARKED_INDEX = "jmsclient_entries_parked"
+"""The index that lists parked messages. Tables from older releases may lack it, which only costs speed."""
+CREATE_PARKED_INDEX = f"""CREATE INDEX IF NOT EXISTS {PARKED_INDEX} ON jmsclient_entries
+        (namespace, trigger_id, state, decision, lease_until, source, id) WHERE state = 'in_doubt' OR decision IS NOT NULL"""
 PURGE = """DELETE FROM jmsclient_entries WHERE (namespace, trigger_id, source, id) IN
     (SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE expires_at <= ? LIMIT ?) AND expires_at <= ?"""
 EXPIRED_LEASES = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
@@ -81,6 +85,7 @@ def history_schema(blob: str) -> list[str]:
         body_hash {blob}, copies INTEGER NOT NULL, version INTEGER NOT NULL, decision TEXT, decided_by TEXT,
         decided_at DOUBLE PRECISION, {primary_key})""",
         "CREATE INDEX IF NOT EXISTS jmsclient_entries_expire ON jmsclient_entries (expires_at)",
+        CREATE_PARKED_INDEX,
         f"""CREATE TABLE IF NOT EXISTS jmsclient_parked ({key}, parked_at DOUBLE PRECISION NOT NULL,
         delivery_count INTEGER NOT NULL, envelope {blob} NOT NULL, {primary_key})""",
         "CREATE TABLE IF NOT EXISTS jmsclient_clock (boot_id TEXT NOT NULL, clock_offset DOUBLE PRECISION NOT NULL)",

@@ -19,12 +19,11 @@ from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.concurrency.task_bridge import current_bridge
-from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.contract import (
     OPERATION_TIMEOUT,
     Completions,
-    DocumentHistory,
     HistoryTransaction,
     ParkedMessage,
     Sent,
@@ -33,6 +32,7 @@ from jmsclient.history.contract import (
 )
 from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Entry, Reply
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
+from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
@@ -41,7 +41,8 @@ from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, Driver, atomic, driver
 from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.handler_runs import HandlerRuns, SqlTransaction, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import list_namespaces, parked_from_row
+from jmsclient.history.sql.parked import SqlParkedIndex, add_index_if_small
+from jmsclient.history.sql.rows import list_namespaces
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.source_factory import open_source
 from jmsclient.history.sql.sources import reset_session
@@ -51,7 +52,6 @@ from jmsclient.system.boot_clock import BootClock
 
 SWEEP_BATCH_SIZE = 500
 """The number of rows that a sweep deletes in one transaction, so that it does not block other writers for long."""
-NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
 """The limit on the history's own concurrent calls. Without it, a stalled database would open one connection per trigger."""
 DEAD_TRANSACTION_CHECK_INTERVAL = 2.0
@@ -70,7 +70,7 @@ Lender = Callable[[Watchdog, float], AbstractContextManager[Any]]
 """A function that lends a connection in a transaction. Its float argument limits the seconds to begin it and to end it."""
 
 
-class SqlHistory(DocumentHistory):
+class SqlHistory(PagedHistory):
     """A `DocumentHistory` in the database that handlers write to. Thread-safe.
 
     Args:
@@ -124,6 +124,8 @@ class SqlHistory(DocumentHistory):
         self.outbox: SqlOutbox = SqlOutbox(
             namespace, writing=self._writing, reading=self._reading, now=self._store_clock.now, create=create
         )
+        self._parked_index = SqlParkedIndex(namespace, "jmsclient_", self._reading, self._store_clock.now)
+        self._parking_clock = ParkingClock()
         self._failover = FailoverDetector(namespace, self._writing, lambda: self.display_url or type(self).__name__)
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
 
@@ -168,9 +170,6 @@ class SqlHistory(DocumentHistory):
         with self._reading() as driver:
             return self._batch(driver).lookup(keys)
 
-    def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._read_parked(statements.UNDECIDED, trigger, NO_ROW_LIMIT)
-
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         if trigger is not None:  # Check for a failover here, because a trigger calls this method regularly even while it is idle.
             self.prepare()
@@ -178,7 +177,7 @@ class SqlHistory(DocumentHistory):
             if (now := monotonic()) >= self._dead_transaction_check_at:
                 self._dead_transaction_check_at = now + DEAD_TRANSACTION_CHECK_INTERVAL
                 self._runs.end_dead_blockers()
-        return self._read_parked(statements.DECIDED, trigger, limit)
+        return super().decided(trigger, limit=limit)
 
     def purge_expired(self) -> int:
         removed = 0
@@ -354,7 +353,7 @@ class SqlHistory(DocumentHistory):
     # -- internals ----------------------------------------------------------------------------------------------------
 
     def _batch(self, driver: Driver) -> EntryBatch:
-        return EntryBatch(driver, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot)
+        return EntryBatch(driver, self.namespace, self._store_clock, self.outbox, self._runs.in_snapshot, self._parking_clock)
 
     def _claim_and_commit(self, driver: Driver, claims: Sequence[Claim]) -> list[Reply] | None:
         """Claim new ids in one round trip. Return None if the claims have to be applied in the usual way."""
@@ -380,13 +379,6 @@ class SqlHistory(DocumentHistory):
         is_new_shortage, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
         if is_new_shortage:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
-
-    def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
-        with self._reading() as driver:
-            now, dialect = self._store_clock.now(driver), dialect_of(driver)
-            namespace, name = dialect.encode_key([self.namespace, trigger or ""])
-            rows = driver.execute(query, (namespace, name, name, now, limit)).rows
-        return [parked_from_row([*map(dialect.decode_key_part, row[:3]), *row[3:]], now) for row in rows]
 
     def _writing(self) -> AbstractContextManager[Driver]:
         """Lend a connection in a write transaction, with the operation timeout."""
@@ -431,10 +423,14 @@ class SqlHistory(DocumentHistory):
                 self.outbox.try_create(driver)
             self._has_server = self._failover.enabled = dialect.has_server
             self._dead_transaction_check_at = 0.0 if dialect.has_server else math.inf
+            lacks_index = self._create and tables.missing(driver, [statements.PARKED_INDEX])
             may_be_unshared = dialect.is_in_memory(driver)
             self._store_clock.now(driver)
         if may_be_unshared and not self._is_shared_between_threads():
             raise ConfigurationError(SEPARATE_DATABASES_TEXT)
+        if lacks_index:
+            with suppress(JmsClientError), self._limited_transaction(writes=True) as driver:  # the table may be busy or not ours
+                add_index_if_small(driver)
         self._prepared = True
 
     def _is_shared_between_threads(self) -> bool:

@@ -95,6 +95,9 @@ class MysqlDialect(Dialect[MysqlDriver]):
         add=statements.APPEND.replace("envelope || ?", "CONCAT(envelope, ?)"),
     )
     post_notice = _upsert(statements.POST_NOTICE)
+    add_parked_index = f"ALTER TABLE jmsclient_entries ADD {tables.PARKED_KEY}, DROP INDEX jmsclient_entries_leases, LOCK=NONE"
+    index_hint = "FORCE INDEX ({})"
+    parked_after = "({0} > :time OR {0} = :time AND (source > :source OR source = :source AND id > :id))"
 
     def history_schema(self) -> list[str]:
         return list(tables.HISTORY)
@@ -107,6 +110,8 @@ class MysqlDialect(Dialect[MysqlDriver]):
 
     def missing(self, driver: MysqlDriver, names: Sequence[str]) -> bool:
         existing = {name for (name,) in driver.execute(f"SELECT table_name {_TABLES}").rows}
+        if statements.PARKED_INDEX in names and "jmsclient_entries" in existing:
+            existing |= {row[2] for row in driver.execute("SHOW INDEX FROM jmsclient_entries").rows}
         return any(tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
 
     def check(self, driver: MysqlDriver) -> None:
@@ -243,6 +248,9 @@ class MysqlDialect(Dialect[MysqlDriver]):
         condition = " OR ".join(["namespace = ? AND trigger_id = ? AND source = ? AND id = ?"] * len(keys))
         delete = f"DELETE e FROM jmsclient_entries AS e FORCE INDEX (PRIMARY) WHERE ({condition}) AND expires_at <= ?"
         return driver.execute(delete, (*_flatten(keys), now)).count
+
+    def estimate_rows(self, query: Callable[[str], Sequence[Any]], select: str) -> int:
+        return int(re.findall(r'"rows(?:_examined_per_scan)?": (\d+)|$', query(f"EXPLAIN FORMAT=JSON {select}")[0][0])[0] or 0)
 
     def server_time(self, driver: MysqlDriver) -> float:
         return float(driver.execute("SELECT @@timestamp").rows[0][0])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jmsclient.history.sql.mysql.driver import NAME_BYTES
-from jmsclient.history.sql.statements import KEY_INDEX, ORDER_COLUMNS, ORDER_INDEX
+from jmsclient.history.sql.statements import KEY_INDEX, ORDER_COLUMNS, ORDER_INDEX, PARKED_INDEX
 
 TABLE_OF_INDEX = {"jmsclient_entries_expire": "jmsclient_entries", KEY_INDEX: "jmsclient_outbox"}
 """The table whose definition includes each index. MySQL has no CREATE INDEX IF NOT EXISTS."""
@@ -25,6 +25,8 @@ def _table(name: str, key_columns: dict[str, int], rest: str) -> str:
 _KEY = {name: NAME_BYTES[name] for name in ("namespace", "trigger_id", "source", "id")}
 _PRIMARY_KEY = "PRIMARY KEY (namespace, trigger_id, source, id)"
 _QUEUE = {name: NAME_BYTES[name] for name in ("namespace", "trigger_id", "destination")}
+# This index also finds expired leases. It replaces jmsclient_entries_leases, so that a claim has no further index to update.
+PARKED_KEY = f"INDEX {PARKED_INDEX} (state, namespace, trigger_id, decision(16), lease_until, source, id)"
 
 HISTORY = (
     _table(
@@ -35,7 +37,7 @@ HISTORY = (
         made_over LONGBLOB, left_by BLOB, outcome LONGBLOB, reason LONGBLOB, owner LONGBLOB, body_hash LONGBLOB,
         copies INTEGER NOT NULL, version INTEGER NOT NULL, decision BLOB, decided_by LONGBLOB, decided_at DOUBLE,
         revision BIGINT NOT NULL DEFAULT 0, {_PRIMARY_KEY},
-        INDEX jmsclient_entries_expire (expires_at), INDEX jmsclient_entries_leases (state, lease_until)""",
+        INDEX jmsclient_entries_expire (expires_at), {PARKED_KEY}""",
     ),
     # CONCAT returns NULL if a join set outgrows max_allowed_packet. Unlike NOT NULL, a constraint refuses that in any SQL mode.
     _table(

@@ -53,6 +53,8 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     monitor = PostgresqlMonitor
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
     position_in_envelope = "position(? IN envelope)"
+    add_parked_index = statements.CREATE_PARKED_INDEX.replace("INDEX", "INDEX CONCURRENTLY")
+    parked_order = "decision, lease_until"
 
     def history_schema(self) -> list[str]:
         return statements.history_schema("BYTEA")
@@ -164,6 +166,9 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         rows = driver.script([upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),)).rows
         return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
 
+    def estimate_rows(self, query: Callable[[str], Sequence[Any]], select: str) -> int:
+        return int(re.findall(r"rows=(\d+)", query(f"EXPLAIN {select}")[0][0])[0])
+
     def server_time(self, driver: PostgresqlDriver) -> float:
         return float(driver.execute("SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
 
@@ -197,7 +202,7 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         return [(f"DELETE FROM jmsclient_outbox WHERE {ORDER_COLUMNS} = (?, ?, ?, ?, ?) AND ({lock})", (*row, " ".join(row[:2])))]
 
     def prefer_indexes(self, driver: PostgresqlDriver) -> None:
-        driver.execute(_FORCE_INDEX)
+        driver.execute(f"{_FORCE_INDEX}, set_config('jit', 'off', true), set_config('extra_float_digits', '3', true)")
 
     def indexed_form(self, expression: str) -> str:
         return f"hashtextextended({expression}, 0)"  # a hash always fits in an index row

@@ -25,6 +25,7 @@ class SqliteDialect(Dialect[Driver]):
     """The dialect of SQLite."""
 
     has_server = False
+    index_hint = "INDEXED BY {}"
 
     def history_schema(self) -> list[str]:
         return statements.history_schema("BLOB")

@@ -130,7 +130,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
                     connection.execute(statement)
                 connection.execute(f"PRAGMA user_version = {FORMAT}")
         if migrate:
-            for statement in _ADDED_TABLES.values():
+            for statement in (*_ADDED_TABLES.values(), statements.CREATE_PARKED_INDEX.replace("ON jmsclient_", "ON ")):
                 connection.execute(statement)
         offset = tables.load_clock_offset(driver_of(connection), clock, "boot", "entries")
         connection.execute("COMMIT")

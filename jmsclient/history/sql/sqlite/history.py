@@ -13,13 +13,15 @@ from functools import partial
 from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
-from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Reply, StoredEntry, apply
+from jmsclient.history.contract import OPERATION_TIMEOUT
+from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Reply, StoredEntry, apply
+from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces, parked_from_row
+from jmsclient.history.sql.parked import SqlParkedIndex
+from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite.connection import SqliteConnection
 from jmsclient.history.sweeper import Sweeper
@@ -36,21 +38,11 @@ _PARK = "INSERT OR REPLACE INTO parked VALUES (?, ?, ?, ?, ?, ?, ?)"
 _SELECT_ENVELOPE = f"SELECT envelope FROM parked WHERE {_KEY}"  # noqa: S608
 _UPDATE_ENVELOPE = f"UPDATE parked SET envelope = ? WHERE {_KEY}"  # noqa: S608
 _UNPARK = f"DELETE FROM parked WHERE {_KEY}"  # noqa: S608
-# CROSS JOIN fixes the join order. SQLite would otherwise start from `entries` and read the whole namespace on every poll.
-_PARKED = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
-        e.decision, e.decided_by, e.decided_at
-    FROM parked p CROSS JOIN entries e USING (namespace, trigger_id, source, id)
-    WHERE p.namespace = :namespace AND (p.trigger_id = :trigger OR :trigger IS NULL) AND {}
-    ORDER BY p.parked_at, p.rowid LIMIT :limit"""
-_SELECT_UNDECIDED = _PARKED.format(
-    "(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= :now)"
-)
-_SELECT_DECIDED = _PARKED.format("e.decision IS NOT NULL AND e.lease_until <= :now")
 _SELECT_EXPIRED = "SELECT namespace, trigger_id, source, id FROM entries WHERE expires_at <= ?"
 _WRITER = RowWriter(delete=_DELETE, write=_WRITE, park=_PARK, copy=_SELECT_ENVELOPE, add=_UPDATE_ENVELOPE, unpark=_UNPARK)
 
 
-class SqliteHistory(DocumentHistory):
+class SqliteHistory(PagedHistory):
     """A `DocumentHistory` in its own SQLite file. It is safe to use from several threads and processes, and after a fork.
 
     `clock` is the machine's boot clock. The constructor raises StoreError or StoreFormatError if the file is unusable, and leaves
@@ -74,6 +66,8 @@ class SqliteHistory(DocumentHistory):
         writing, reading = partial(_lend_driver, file.transaction), partial(_lend_driver, file.locked)
         self.notices = SqlNoticeBoard(namespace, writing=writing, reading=reading, now=lambda _: file.now())
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=writing, reading=reading, now=lambda _: file.now())
+        self._parked_index = SqlParkedIndex(namespace, "", partial(_lend_driver, file.reading), lambda _: file.now())
+        self._parking_clock = ParkingClock()
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
         if file.migrates:  # a read-only CLI command does not sweep
             self._sweeper.watch(float("inf"))  # also sweep the entries that earlier processes left
@@ -93,12 +87,6 @@ class SqliteHistory(DocumentHistory):
             now = self._file.now()
             entries = list(map(lambda key: _read(connection, key, now), keys))  # noqa: C417  # no loop under a lock (IF-40)
         return [None if stored is None else stored.to_entry(now) for stored in entries]
-
-    def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._read_parked(_SELECT_UNDECIDED, trigger, -1)
-
-    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        return self._read_parked(_SELECT_DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
         with self._file.reading() as connection:
@@ -144,6 +132,7 @@ class SqliteHistory(DocumentHistory):
 
     def _apply(self, connection: sqlite3.Connection, command: Command, now: float) -> Reply:
         key = (self.namespace, command.trigger, command.source, command.id)
+        now = self._parking_clock.next(now) if isinstance(command, Park) else now
         before = _read(connection, key, now)
         cautious = before is None and isinstance(command, Claim) and self._file.is_cautious(connection, command, now)
         after, reply = apply(before, command, now, cautious=cautious)
@@ -153,13 +142,6 @@ class SqliteHistory(DocumentHistory):
         if isinstance(command, Complete) and command.outgoing:
             self.outbox.add(connection, command.trigger, command.outgoing)
         return reply
-
-    def _read_parked(self, query: str, trigger: str | None, limit: int) -> list[ParkedMessage]:
-        now = self._file.now()
-        parameters = {"namespace": self.namespace, "trigger": trigger, "now": now, "limit": limit}
-        with self._file.reading() as connection:
-            rows = connection.execute(query, parameters).fetchall()
-        return [parked_from_row(row, now) for row in rows]
 
 
 @contextmanager

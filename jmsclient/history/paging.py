@@ -1,0 +1,114 @@
+"""Lists, counts and finds parked messages through a store's index, at a cost that does not depend on their number (TR-34)."""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from itertools import islice
+from typing import Protocol
+
+from jmsclient.errors import ConfigurationError
+from jmsclient.history.contract import NO_LIMIT, DocumentHistory, ParkedCount, ParkedMessage, stored_id, stored_id_from_listing
+from jmsclient.history.cursors import Place
+
+EXACT_COUNT = 10_000
+"""The number of messages up to which a count must be exact."""
+Listed = tuple[float, ParkedMessage]
+"""A message, after the `time` of its `Place`."""
+
+
+class ParkedIndex(Protocol):
+    """The bounded reads of one namespace's parked messages."""
+
+    def triggers(self) -> list[str]:
+        """Return the triggers that may have parked messages."""
+
+    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+        """Return the next messages of the trigger `after.trigger`. Fewer than `limit` means that no more follow."""
+
+    def count(self, trigger: str) -> tuple[int, bool]:
+        """Return the number of undecided messages, and whether it is exact."""
+
+    def find(self, trigger: str, source: str | None, ids: Collection[str]) -> list[ParkedMessage]:
+        """Return the listed messages that have one of these stored ids."""
+
+
+class PagedHistory(DocumentHistory):
+    """The base class of the built-in histories, which read parked messages through a `ParkedIndex`."""
+
+    _parked_index: ParkedIndex
+
+    def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
+        return list(self._scan_index(trigger, Place.parse(""), NO_LIMIT, decided=False))
+
+    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+        limit = min(limit, NO_LIMIT) if limit >= 0 else NO_LIMIT
+        return list(islice(self._scan_index(trigger, Place.parse(""), limit, decided=True), limit))
+
+    def scan_parked(
+        self, trigger: str | None = None, *, decided: bool = False, after: str = "", page_size: int = 100
+    ) -> Iterator[ParkedMessage]:
+        if page_size < 1:
+            raise ConfigurationError(f"page_size={page_size!r}: expected 1 or more")
+        listed = self._merge_pages(trigger, Place.parse(after), min(page_size, NO_LIMIT), decided=decided)
+        return (replace(message, cursor=_place_of(time, message).cursor) for time, message in listed)
+
+    def count_parked(self, trigger: str | None = None) -> ParkedCount:
+        total = ParkedCount()
+        for name in self._parked_triggers(trigger):
+            for _, oldest in self._parked_index.page(_start_in(name, Place.parse("")), 1, decided=False):
+                count, exact = self._parked_index.count(name)
+                total = ParkedCount(total.messages + count, max(total.oldest, oldest.age), total.exact and exact)
+        return total
+
+    def find_parked(self, id: str, trigger: str | None = None, *, source: str | None = None) -> list[ParkedMessage]:  # noqa: A002
+        ids = {stored_id(id), stored_id_from_listing(id)}
+        found = [message for name in self._parked_triggers(trigger) for message in self._parked_index.find(name, source, ids)]
+        return sorted(found, key=lambda message: (message.decision is not None and not message.abandoned, -message.age))
+
+    def _parked_triggers(self, trigger: str | None) -> list[str]:
+        return self._parked_index.triggers() if trigger is None else [trigger]
+
+    def _scan_index(self, trigger: str | None, after: Place, page_size: int, *, decided: bool) -> Iterator[ParkedMessage]:
+        return (message for _, message in self._merge_pages(trigger, after, page_size, decided=decided))
+
+    def _merge_pages(self, trigger: str | None, after: Place, page_size: int, *, decided: bool) -> Iterator[Listed]:
+        def pages(start: Place) -> Iterator[Listed]:
+            while True:
+                yield from (page := self._parked_index.page(start, page_size, decided=decided))
+                if len(page) < page_size:
+                    return
+                start = _place_of(*page[-1])
+
+        listings = [pages(_start_in(name, after)) for name in self._parked_triggers(trigger)]
+        yield from heapq.merge(*listings, key=lambda listed: (listed[0], listed[1].trigger))
+
+
+def _place_of(time: float, message: ParkedMessage) -> Place:
+    return Place(time, message.trigger, message.source, message.id)
+
+
+def _start_in(trigger: str, after: Place) -> Place:
+    """Translate a place among the messages of all triggers to the same place among those of one."""
+    if trigger == after.trigger:
+        return after
+    return Place(after.time if trigger > after.trigger else math.nextafter(after.time, math.inf), trigger)
+
+
+class ParkingClock:
+    """Gives each parking its own time, so that messages that share a batch or a tick of the store's clock keep their order."""
+
+    STEP = 1e-6
+    MAX_LEAD = 1.0
+    """The seconds by which a time may be ahead. A greater lead means that the store's clock was set back."""
+
+    def __init__(self) -> None:
+        self._last = -math.inf
+
+    def next(self, now: float) -> float:
+        """Return a time that is later than the last one. Concurrent calls have no order, and may get the same time."""
+        earliest = self._last + self.STEP
+        self._last = time = earliest if now < earliest < now + self.MAX_LEAD else now
+        return time
