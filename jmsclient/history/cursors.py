@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import time
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
+from urllib.parse import quote, unquote
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.results import ParkedMessage
@@ -28,17 +28,20 @@ class Place(NamedTuple):
 
     @property
     def cursor(self) -> str:
-        return urlsafe_b64encode(json.dumps(self).encode()).decode().rstrip("=")
+        text = " ".join(quote(str(part), errors="surrogatepass") for part in self)
+        return urlsafe_b64encode(text.encode()).decode().rstrip("=")
 
     @classmethod
     def parse(cls, cursor: str) -> Place:
         """Reverse `cursor`. An empty text is the place before all messages."""
         if not cursor:
             return cls(-LAST_TIME)
-        with suppress(ValueError, TypeError):
-            match json.loads(urlsafe_b64decode(cursor + "==")):
-                case [int() | float() as at, str(trigger), str(source), str(id_)] if abs(at) < LAST_TIME:
-                    return cls(float(at), trigger, source, id_)
+        with suppress(ValueError):
+            at, trigger, source, id_ = (
+                unquote(part, errors="surrogatepass") for part in urlsafe_b64decode(cursor + "==").split(b" ")
+            )
+            if abs(float(at)) < LAST_TIME:
+                return cls(float(at), trigger, source, id_)
         raise ConfigurationError(f"after={cursor!r}: expected the cursor of a parked message")
 
 

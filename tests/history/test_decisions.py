@@ -14,6 +14,7 @@ def test_messages_parked_in_format_1_file_can_be_decided(tmp_path: Path) -> None
         abandon(history, "1")
         park(history, "1")
     with sqlite3.connect(path) as connection:
+        connection.execute("DROP INDEX jmsclient_entries_parked")
         for column in ("decision", "decided_by", "decided_at"):
             connection.execute(f"ALTER TABLE entries DROP COLUMN {column}")
         connection.execute("PRAGMA user_version = 1")

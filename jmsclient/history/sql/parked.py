@@ -31,7 +31,7 @@ _TRIGGER = "namespace = :namespace AND trigger_id = :trigger"
 _UNDECIDED = "state = 'in_doubt' AND decision IS NULL"
 _DECIDED = [f"state = 'in_doubt' AND decision = '{decision}'" for decision in ("new", "duplicate", "send")]
 _DECIDED += ["state = 'in_doubt' AND decision = 'join' AND lease_until <= :now"]
-_STOPPED = "state IN ({}) AND decision IS NOT NULL AND lease_until <= :now AND expires_at > 1e300"
+_STOPPED = "state IN ({}) AND decision IS NOT NULL AND lease_until <= :now AND expires_at + 0 > 1e300"  # + 0 avoids its index
 _ABANDONED, _RUN_AGAIN = _STOPPED.format("'processing'"), _STOPPED.format("'processing', 'retrying', 'failed'")
 _COLUMNS = "namespace, trigger_id, source, id, reason, copies, owner, attempt, decision, decided_by, decided_at, state"
 
@@ -43,7 +43,7 @@ def add_index_if_small(driver: Driver) -> None:
         tables.create(driver, [statement.replace(" CONCURRENTLY", "")])
     else:
         text = f"the history lacks the index that keeps many parked messages fast; run: {statement}"
-        emit("history", "index_missing", text, level=logging.WARNING)
+        emit("history", "history_index_missing", text, level=logging.WARNING)
 
 
 class SqlParkedIndex:
@@ -100,7 +100,7 @@ class SqlParkedIndex:
         """Return the FROM and WHERE clauses for a trigger's entries. Without the index, parked ones are found by their expiry."""
         if self._has_index:
             return f"{self._prefix}entries e {dialect.index_hint.format(PARKED_INDEX)} WHERE {_TRIGGER}"
-        hint = dialect.index_hint.format("jmsclient_entries_expire") if self._prefix else ""
+        hint = dialect.index_hint.format("jmsclient_entries_expire") if self._prefix and not dialect.has_server else ""
         return f"{self._prefix}entries e {hint} WHERE {_TRIGGER} AND expires_at > 1e300"
 
     def _select(self, time: str, entries: str) -> str:

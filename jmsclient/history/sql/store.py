@@ -77,7 +77,7 @@ class SqlHistory(PagedHistory):
         source: A SQLAlchemy Engine or AsyncEngine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient
             connection. The history opens its own connections from it.
         namespace: Separates the entries of unrelated workers. Pass the worker's name. Default: "default".
-        create: Create missing tables at the first use. Otherwise, create them from `jmsclient.history.sql_tables.schema`.
+        create: Create missing tables at the first use. Pass False if a migration creates them.
         clock: Replaces the system clock in tests.
         operation_timeout: The time limit of each store call, in seconds.
 
@@ -111,7 +111,10 @@ class SqlHistory(PagedHistory):
         """The time at which a transaction last lost its connection. Reset to None once no commit is waiting for a standby."""
         self._last_exchange_failed = False
         self._store_clock = tables.StoreClock(clock or BootClock())
-        self._create = create
+        self.source = source
+        """The constructor's `source` (not for applications)."""
+        self.creates_tables = create
+        """The constructor's `create` (not for applications)."""
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
@@ -347,7 +350,7 @@ class SqlHistory(PagedHistory):
             return
         if not dialect_of(driver).has_transactional_ddl:
             self.prepare()  # a query here would start a snapshot, which cannot read the tables that are created later
-        elif self._create and tables.missing(driver):
+        elif self.creates_tables and tables.missing(driver):
             tables.create(driver)
 
     # -- internals ----------------------------------------------------------------------------------------------------
@@ -417,13 +420,13 @@ class SqlHistory(PagedHistory):
         with self._limited_transaction(writes=True) as driver:
             dialect = dialect_of(driver)
             dialect.check(driver)
-            if self._create and tables.missing(driver):
+            if self.creates_tables and tables.missing(driver):
                 tables.create(driver)
-            if self._create and not dialect.has_transactional_ddl:  # a handler's transaction could not create these tables
+            if self.creates_tables and not dialect.has_transactional_ddl:  # a handler's transaction could not create these tables
                 self.outbox.try_create(driver)
             self._has_server = self._failover.enabled = dialect.has_server
             self._dead_transaction_check_at = 0.0 if dialect.has_server else math.inf
-            lacks_index = self._create and tables.missing(driver, [statements.PARKED_INDEX])
+            lacks_index = self.creates_tables and tables.missing(driver, [statements.PARKED_INDEX])
             may_be_unshared = dialect.is_in_memory(driver)
             self._store_clock.now(driver)
         if may_be_unshared and not self._is_shared_between_threads():
