@@ -99,6 +99,8 @@ class SqlHistory(PagedHistory):
         operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
+        self.source, self.creates_tables = source, create
+        """The arguments with which a test opens the same database in another namespace (not for applications)."""
         self._watchdog = Watchdog()
         operation_timeout = to_seconds(operation_timeout)
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
