@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Self, Unpack
+from typing import Any, Protocol, Self, Unpack
 from uuid import UUID
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
@@ -20,6 +20,7 @@ from jmsclient.history.sql.outbox import SqlOutbox, row_values
 from jmsclient.history.sql.sqlite.file import APPLICATION_ID
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.settings.destinations import DestinationSettings
+from jmsclient.message import Content
 from jmsclient.options import check_key_part
 from jmsclient.outbox import writer
 from jmsclient.outbox.records import MessageOptions, new_content, to_record, uuid_search
@@ -28,6 +29,18 @@ from jmsclient.settings import read_settings
 
 _clocks: list[Clock] = [SYSTEM_CLOCK]
 """The last one is the clock of every `Outbox` in this process."""
+_interceptors: list[OutboxInterceptor] = []
+"""The last one, if any, belongs to the running test."""
+
+
+class OutboxInterceptor(Protocol):
+    """Lets a test see and redirect the messages of every `Outbox`."""
+
+    def substitute(self, namespace: str, database: DocumentHistory | None, connection: Any) -> Outbox | None:
+        """Return the outbox that replaces the one with this namespace and database, if any. `connection` is None for reading."""
+
+    def record(self, namespace: str, destination: Destination, content: Content) -> None:
+        """Note a message that is about to be stored."""
 
 
 class Outbox:
@@ -85,7 +98,7 @@ class Outbox:
             ConfigurationError: An argument is invalid, or the tables are missing. Other database errors pass unchanged.
             MessageFormatError: No message can carry the body or a property.
         """
-        uuid, values = self._row(destination, body, key, options)
+        uuid, values = self._row(destination, body, key, options, connection)
         writer.insert(connection, values)
         return uuid
 
@@ -114,7 +127,7 @@ class Outbox:
         Raises:
             JmsClientError: As for `send`.
         """
-        uuid, values = self._row(destination, body, key, options)
+        uuid, values = self._row(destination, body, key, options, connection)
 
         async def store() -> str:
             await writer.insert_async(connection, values)
@@ -136,7 +149,7 @@ class Outbox:
         Raises:
             ConfigurationError: An argument is invalid, or the tables are missing. Other database errors pass unchanged.
         """
-        return writer.cancel(connection, self.namespace, uuid_search(uuid))
+        return writer.cancel(connection, self._effective(connection).namespace, uuid_search(uuid))
 
     async def cancel_async(self, uuid: str | UUID, *, connection: Any) -> bool:
         """Delete a delayed message in the caller's async transaction, like `cancel`.
@@ -151,7 +164,7 @@ class Outbox:
         Raises:
             JmsClientError: As for `cancel`.
         """
-        return await writer.cancel_async(connection, self.namespace, uuid_search(uuid))
+        return await writer.cancel_async(connection, self._effective(connection).namespace, uuid_search(uuid))
 
     def create_tables(self) -> None:
         """Create missing tables, as a relay does when it starts.
@@ -170,7 +183,7 @@ class Outbox:
         Raises:
             HistoryUnavailableError: The database failed.
         """
-        return self.store.backlog_with_delayed(APPLICATION, _clocks[-1].wall())
+        return self._effective().store.backlog_with_delayed(APPLICATION, _clocks[-1].wall())
 
     def relay(self, connection: Connection) -> Relay:
         """Create a relay that sends this outbox's messages.
@@ -216,14 +229,22 @@ class Outbox:
     def _destination_settings(self) -> DestinationSettings:
         return DestinationSettings.read()
 
+    def _effective(self, connection: Any = None) -> Outbox:
+        """Return this outbox, or the one that a test has put in its place."""
+        substitute = _interceptors[-1].substitute(self.namespace, self._history, connection) if _interceptors else None
+        return substitute or self
+
     def _row(
-        self, destination: str | Destination, body: object, key: object, options: MessageOptions
+        self, destination: str | Destination, body: object, key: object, options: MessageOptions, connection: Any
     ) -> tuple[str, tuple[Any, ...]]:
         target = self._destination_settings.resolve(parse_destination(destination))
         content = new_content(target, body, options, _clocks[-1])
         self._destination_settings.resolve_reply_to(content)
         record = to_record(target, content, key)
-        return str(content.properties()["uuid"]), row_values(self.namespace, APPLICATION, record)
+        namespace = self._effective(connection).namespace
+        if _interceptors:
+            _interceptors[-1].record(namespace, target, content)
+        return str(content.properties()["uuid"]), row_values(namespace, APPLICATION, record)
 
 
 @contextmanager
@@ -234,6 +255,16 @@ def using_clock(clock: Clock) -> Iterator[None]:
         yield
     finally:
         _clocks.remove(clock)
+
+
+@contextmanager
+def intercepting(interceptor: OutboxInterceptor) -> Iterator[None]:
+    """Pass the sends of every `Outbox` through a test's interceptor."""
+    _interceptors.append(interceptor)
+    try:
+        yield
+    finally:
+        _interceptors.remove(interceptor)
 
 
 def open_database(url: str, namespace: str) -> DocumentHistory:

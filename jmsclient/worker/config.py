@@ -180,9 +180,9 @@ class WorkerConfig:
             history = None if declared_history is None else environment["history_for"](declared_history, namespace)
             if takes_transaction(definition.function) and history is not None and not history.transactional:
                 raise ConfigurationError(
-                    f"trigger {display_name(name)!r}: its handler takes a HistoryTransaction, "
+                    f"trigger {display_name(name)!r}: its handler takes a HistoryTransaction or a session, "
                     f"so the fixture cannot replace its history; "
-                    "pass a test database: jms.run(worker, history=SqlHistory(…)), or jms.crash_everywhere(…, database=connect)"
+                    "pass a test database: history=SqlHistory(…) to jms.isolate or jms.run, or database= to jms.crash_everywhere"
                 )
             error_destination = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]
             registry.definitions[name] = definition.with_settings(history=history, error_destination=error_destination)

@@ -24,7 +24,7 @@ class WorkerEnvironment(TypedDict):
     It takes the history or its URL, the namespace and optionally a test database. The worker does not close the replacement.
     """
     outbox: NotRequired[Outbox | None]
-    """The outbox to relay. The worker's own outbox is never relayed, because that would move real messages to the test's broker."""
+    """The outbox to relay instead of the worker's own, whose real messages must not move to the test's broker."""
 
 
 class DeclaredTrigger(NamedTuple):
