@@ -2,13 +2,15 @@
 
 `list` and `show` consume nothing if the broker supports browsing. `retry` requeues a message on its original destination, and the
 message's trigger processes it once. Messages are selected by id, reason or time. A message that fails again while the command runs
-is not retried a second time.
+is not retried a second time. From a topic or stream, `retry` and `drop` take only the messages of one service.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,6 +18,7 @@ import click
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope
+from jmsclient.cli.in_doubt import current_user, open_store
 from jmsclient.cli.message_format import format_message, local_time, print_fields, write_line
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.progress import Progress
@@ -27,6 +30,7 @@ from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.connection import Connection
 from jmsclient.operations.browse import fields_of, is_missing_queue, properties_of, unparsed_body
+from jmsclient.operations.dead_letter_owner import UNNAMED, DeadLetterOwner
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.operations.dead_letters import (
     SEARCH_LIMIT,
@@ -36,8 +40,10 @@ from jmsclient.operations.dead_letters import (
     displayed_origin,
     park_for_trigger,
     peek_messages,
+    record_of,
+    retry_target,
 )
-from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH, TRIGGER
+from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
@@ -60,9 +66,11 @@ def parse_address(context: click.Context, parameter: click.Parameter, text: str 
 
 
 def queue_options(command: Any) -> Any:
-    """Add the options that locate the dead letters."""
+    """Add the options that locate the dead letters, and those that tell apart the dead letters of one id."""
     help_text = "Dead letter queue.  [default: the broker's, and the triggers' own in the settings and the history]"
-    return click.option("--queue", metavar="NAME", help=help_text)(url_option(history_option(namespace_option(command))))
+    command = click.option("--queue", metavar="NAME", help=help_text)(url_option(history_option(namespace_option(command))))
+    command = click.option("--subscription", metavar="NAME", help="Only messages that failed in this subscription.")(command)
+    return click.option("--service", metavar="NAME", help="Only messages that failed in this service.")(command)
 
 
 def filter_options(command: Any) -> Any:
@@ -105,7 +113,8 @@ def list_dead_letters(
     if form == "json":
         print_json_lines(rows)
     elif rows:
-        columns = [name for name in rows[0] if name != "queue" or len(queues.queues) > 1]
+        is_shown = {"queue": len(queues.queues) > 1, "subscription": any(row["subscription"] for row in rows)}
+        columns = [name for name in rows[0] if is_shown.get(name, True)]
         print_table(columns, [[_cell(name, row[name]) for name in columns] for row in rows])
     else:
         echo(f"there is no such message on {queues}", err=True)
@@ -116,15 +125,26 @@ def list_dead_letters(
 @click.argument("id")
 @queue_options
 @table_option
-def show_dead_letter(id: str, *, url: str | None, queue: str | None, history: str | None, namespace: str, form: str) -> None:  # noqa: A002  # click passes ID as `id`
+def show_dead_letter(
+    id: str,  # noqa: A002  # click passes ID as `id`
+    *,
+    url: str | None,
+    queue: str | None,
+    history: str | None,
+    namespace: str,
+    form: str,
+    **criteria: Any,
+) -> None:
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
         queues = ErrorQueues(connection, queue, history, namespace)
-        found = _search(connection, queues, DeadLetterFilter(ids=(id,)), SEARCH_LIMIT)
+        found = _search(connection, queues, DeadLetterFilter(ids=(id,), **criteria), SEARCH_LIMIT)
         if not found:
             listing = suggest("dead-letters list", "url", "queue", "history", "namespace")
             raise click.ClickException(f"there is no message {id!r} on {queues}; see: {listing}")
-        _, message = found[0]
+        message = next((message for _, message in found if record_of(message).service == namespace), found[0][1])
+        if len(found) > 1:
+            echo(f"{len(found)} dead letters have this id; choose another with --service or --subscription", err=True)
         if form == "json":
             write_line(format_message(message, form))
         else:
@@ -162,6 +182,7 @@ def selection_options(command: Any) -> Any:
     """Add the arguments and options that `retry` and `drop` share."""
     for option in (
         click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Only the first N matching messages."),
+        click.option("--assume-ours", is_flag=True, help="Also take messages from a topic or stream whose service is unknown."),
         click.option("--all", "everything", is_flag=True, help="All dead letters."),
         click.argument("ids", metavar="[ID]...", nargs=-1),
     ):
@@ -179,6 +200,7 @@ def retry(
     ids: tuple[str, ...],
     *,
     everything: bool,
+    assume_ours: bool,
     limit: int | None,
     url: str | None,
     queue: str | None,
@@ -191,26 +213,27 @@ def retry(
 ) -> int:
     """Requeue dead letters on their original destination. Each is processed again, starting at attempt 1.
 
-    A message from a topic or a stream subscription goes only to its own trigger, through the history. One whose origin cannot be
-    trusted needs --to.
+    From a topic or stream, only the messages of the service in --namespace are taken. They go only to their own trigger, through
+    the history. A message whose origin cannot be trusted needs --to.
 
     Stop workers on older jmsclient versions first: they discard retried messages as duplicates. Exits with 1 if a message could
     not be requeued.
     """
     letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
-    target = None if to is None else physical_destination(to)
-    with open_connection(url, "dead-letters retry") as connection, _TriggerHistory(history, namespace) as trigger_history:
+    target = None if to is None else retry_target(to)
+    service = _Service(history, namespace, letter_filter.service, assume_ours=assume_ours)
+    with open_connection(url, "dead-letters retry") as connection, service:
         queues, not_requeued = ErrorQueues(connection, queue, history, namespace), 0
-        with _select_messages(connection, queues, letter_filter, limit) as selection:
+        with _select_messages(connection, queues, letter_filter, service, limit) as selection:
             progress = Progress("requeueing", sum(len(messages) for _, _, messages in selection))
             for _, letters, messages in selection:
                 to_retry = [message for message in messages if not edit or _edit_body(message)]
                 not_requeued += len(messages) - len(to_retry)
-                retrying = DeadLetterRetry(letters=letters, to_trigger=trigger_history.park_for_trigger, target=target, delay=delay)
+                retrying = DeadLetterRetry(letters=letters, to_trigger=service.park_for_trigger, target=target, delay=delay)
                 for result in progress.track(retrying.run(to_retry)):
                     not_requeued += result.problem is not None
                     _print_result(result)
-    return _EXIT_FAILURE if not_requeued or queues.incomplete else 0
+    return _EXIT_FAILURE if not_requeued or queues.incomplete or service.is_unsure else 0
 
 
 def _print_result(result: RetryResult) -> None:
@@ -221,38 +244,65 @@ def _print_result(result: RetryResult) -> None:
         echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {display_name(result.target)}'}")
 
 
-class _TriggerHistory(ExitStack):
-    """Parks dead letters that came from a topic in the history, so that only their own trigger runs them again.
+class _Service(ExitStack):
+    """The service for which a command acts: its namespace, or else `--service`. Its history is opened on first use."""
 
-    The history is opened on first use.
-    """
-
-    def __init__(self, url: str | None, namespace: str) -> None:
+    def __init__(self, url: str | None, namespace: str, name: str | None, *, assume_ours: bool) -> None:
         super().__init__()
-        self._url = url
+        self._url = None if not url or url.startswith("memory:") else url
         self._namespace = namespace
-        self._opened: tuple[DocumentHistory, HistoryScope] | None = None
+        self._assume_ours = assume_ours
+        self._name = name if name and namespace == UNNAMED else namespace
+        self._owner = DeadLetterOwner([self._name], lambda: [self._store] if self._url else [])
+        self.left: Counter[str | None] = Counter()
+        """The number of selected messages that were not taken, by their service. None stands for an unknown service."""
+
+    @cached_property
+    def _store(self) -> DocumentHistory:
+        return self.enter_context(open_store(self._url, self._namespace))
+
+    @cached_property
+    def _scope(self) -> HistoryScope:
+        if not (scope := HistoryScope(self._store)).triggers:
+            scope.print_hints()
+        return scope
+
+    @property
+    def is_unsure(self) -> bool:
+        """Whether a message was left although it may be the user's, because it or the command names no service."""
+        return None in self.left or (bool(self.left) and self._name == UNNAMED)
+
+    def takes(self, message: Message) -> bool:
+        """Return whether the command may retry or drop a message. Count the message otherwise."""
+        other = self._owner.other_service(message)
+        if (self._assume_ours and other is None) or self._owner.owns(message):
+            return True
+        self.left[other] += 1
+        return False
+
+    def print_left(self) -> None:
+        """Explain the messages that were not taken."""
+        for other, count in self.left.items():
+            if other is None:
+                advice = "may be another service's; give --history and --namespace, or check them and add --assume-ours"
+            else:
+                advice = f"failed in service {other!r}; to act for that service, give --history and its --namespace"
+            echo(f"left {count:,} from a topic or stream that {advice}", err=True)
 
     def park_for_trigger(self, message: Message) -> str | None:
         """Park the message in the history. Return None on success, or the reason why it remains a dead letter."""
-        from jmsclient.cli.in_doubt import current_user, open_store
-
         if self._url is None:
             return "all subscribers of its topic or stream would get it; give --history, so that only its trigger does, or --to"
-        if self._opened is None:
-            store = self.enter_context(open_store(self._url, self._namespace))
-            self._opened = store, (scope := HistoryScope(store))
-            if not scope.triggers:
-                scope.print_hints()
-        store, scope = self._opened
+        scope, record = self._scope, record_of(message)
         if not scope.triggers:
             return f"namespace {self._namespace!r} has no entries; is --namespace the worker's name?"
-        trigger = str(message.content.properties().get(TRIGGER))
-        other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
-        # The trigger's workers use another namespace, so they would never run a copy that is parked here.
-        if other_namespaces and trigger not in scope.triggers:
-            return f"its trigger {display_name(trigger)!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
-        return park_for_trigger(store, message, current_user())
+        other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if record.trigger in triggers)
+        # In both cases the trigger's workers use another namespace, so they would never run a message that is parked here.
+        if other_namespaces and record.trigger not in scope.triggers:
+            return f"its trigger {record.trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
+        if record.service not in (None, self._namespace) and not (self._assume_ours or self._owner.has_recorded(message)):
+            return f"it failed in service {record.service!r}; give its --namespace, or --assume-ours if it uses this one"
+        return park_for_trigger(self._store, message, current_user())
 
 
 @dead_letters.command("drop")
@@ -262,6 +312,7 @@ def drop(
     ids: tuple[str, ...],
     *,
     everything: bool,
+    assume_ours: bool,
     limit: int | None,
     url: str | None,
     queue: str | None,
@@ -272,14 +323,16 @@ def drop(
 ) -> int:
     """Delete dead letters. Shows the count and asks for confirmation first.
 
-    With --yes, a trigger's own error destination is searched only for IDs, or if --queue names it.
+    From a topic or stream, only the messages of the service in --namespace are deleted. With --yes, a trigger's own error
+    destination is searched only for IDs, or if --queue names it.
     """
     letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
-    with open_connection(url, "dead-letters drop") as connection:
+    service = _Service(history, namespace, letter_filter.service, assume_ours=assume_ours)
+    with open_connection(url, "dead-letters drop") as connection, service:
         queues = ErrorQueues(connection, queue, history, namespace)
         if yes and not ids:  # A script must not delete more because a worker has recorded another error destination.
             queues.keep_only_default()
-        with _select_messages(connection, queues, letter_filter, limit) as selection:
+        with _select_messages(connection, queues, letter_filter, service, limit) as selection:
             total = sum(len(messages) for _, _, messages in selection)
             if total and not yes:
                 if len(queues.queues) > 1:
@@ -291,19 +344,19 @@ def drop(
                     letters.drop(group := messages[start : start + TRANSACTION_SIZE])
                     echo(*(f"{message.message_id} was deleted" for message in group))
                     progress.advance(len(group))
-    return _EXIT_FAILURE if queues.incomplete else 0
+    return _EXIT_FAILURE if queues.incomplete or service.is_unsure else 0
 
 
 def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
     """Return the filter. Raises ConfigurationError unless the user gave either a filter or `--all`."""
     if everything == (letter_filter != DeadLetterFilter()):
-        raise ConfigurationError("select messages by ID, --from, --reason, --since or --before, or give --all")
+        raise ConfigurationError("select messages by ID or by a filter such as --from, --service or --reason, or give --all")
     return letter_filter
 
 
 @contextmanager
 def _select_messages(
-    connection: Connection, queues: ErrorQueues, letter_filter: DeadLetterFilter, limit: int | None
+    connection: Connection, queues: ErrorQueues, letter_filter: DeadLetterFilter, service: _Service, limit: int | None
 ) -> Iterator[list[tuple[Destination, DeadLetterQueue, list[Message]]]]:
     """Yield each queue that has selected messages, both as a name and opened, together with those messages.
 
@@ -318,7 +371,7 @@ def _select_messages(
 
     def is_selected(message: Message) -> bool:
         progress.advance()
-        return letter_filter(message)
+        return letter_filter(message) and service.takes(message)
 
     with ExitStack() as stack:
         for queue in existing:
@@ -327,9 +380,11 @@ def _select_messages(
                 if messages := letters.find(is_selected, None if limit is None else limit - len(selected)):
                     selection.append((queue, letters, messages))
                     selected += messages
+        service.print_left()
         if missing := letter_filter.missing(selected) if limit is None else []:
-            raise click.ClickException(f"not on {queues}, so nothing was done: {', '.join(missing)}")
-        if not selected:
+            where = f"{queues} for this service" if service.left else queues
+            raise click.ClickException(f"not on {where}, so nothing was done: {', '.join(missing)}")
+        if not selected and not service.left:
             echo(f"there is no such message on {queues}", err=True)
         yield selection
 
@@ -366,17 +421,17 @@ def _edit_body(message: Message) -> bool:
 
 
 def _summary(message: Message) -> dict[str, Any]:
-    from jmsclient.trigger.execution import dead_letters as names
-
-    properties = properties_of(message)
+    properties, record = properties_of(message), record_of(message)
     return {
         "id": message.message_id,
-        "uuid": properties.get(names.KEY) or (str(properties["uuid"]) if "uuid" in properties else None),
-        "failed": local_time(properties.get(names.FAILED_AT)),
+        "uuid": record.key or (str(properties["uuid"]) if "uuid" in properties else None),
+        "failed": local_time(record.failed_at),
         "from": displayed_origin(message),
-        "reason": properties.get(names.REASON),
-        "error": properties.get(names.ERROR_TYPE),
-        "says": properties.get(names.ERROR_TEXT),
+        "service": record.service,
+        "subscription": record.subscription,
+        "reason": record.reason,
+        "error": record.error_type,
+        "says": record.error_text,
     }
 
 

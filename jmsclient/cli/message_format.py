@@ -13,15 +13,14 @@ import click
 from jmsclient.cli.output import echo, format_json
 from jmsclient.destination import display_name
 from jmsclient.errors import printable
+from jmsclient.message.dead_letter import FAILED_AT, ORIGINAL_DESTINATION, PREFIX, TRIGGER
 from jmsclient.operations.browse import TIME_HEADERS, fields_of, unparsed_body, valid_timestamp
-from jmsclient.trigger.execution.dead_letters import FAILED_AT
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
 
-PROPERTY_PREFIX = "JMS_jmsclient_"
 _NAME_FIELDS = ("destination", "reply_to", "trigger")
-_NAME_PROPERTIES = (f"{PROPERTY_PREFIX}original_destination", f"{PROPERTY_PREFIX}trigger")
+_NAME_PROPERTIES = (ORIGINAL_DESTINATION, TRIGGER)
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format",
@@ -47,7 +46,7 @@ def print_fields(fields: Mapping[str, Any]) -> None:
             echo(name)
             for key, property_value in value.items():
                 shown = _readable(property_value, is_time=key == FAILED_AT, is_name=key in _NAME_PROPERTIES)
-                _print_field(f"  {key.removeprefix(PROPERTY_PREFIX)}", shown)
+                _print_field(f"  {key.removeprefix(PREFIX)}", shown)
         else:
             _print_field(name, _readable(value, is_time=name in TIME_HEADERS, is_name=name in _NAME_FIELDS))
 

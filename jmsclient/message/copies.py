@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from jmsclient.message.content import DEFAULT_PRIORITY, Content, PlainContent
 from jmsclient.message.conversion import PropertyValue
 from jmsclient.message.copy_rules import ORIGINAL_ID, kept_by_copy
+from jmsclient.message.dead_letter import with_changes
 from jmsclient.message.unreadable import readable
 
 __all__ = ["ORIGINAL_ID", "faithful_copy", "keep_identity"]
@@ -24,13 +25,12 @@ def faithful_copy(
 
     An added property that is None is removed. `new_id` is called if the message has no id.
     """
-    source, added = readable(content), added or {}
-    properties = {**kept_by_copy(source.properties()), **added}
+    source = readable(content)
     priority = source.header("priority")
     return PlainContent(
         kind=source.kind,
         body=source.body(),
-        properties={name: value for name, value in properties.items() if value is not None or name not in added},
+        properties=with_changes(kept_by_copy(source.properties()), added or {}),
         message_id=source.message_id or new_id(),
         destination=address,
         persistent=bool(source.header("persistent")),

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from jmsclient.message.dead_letter import FAILED_RUN, ORIGINAL_DESTINATION, PREFIX
+
 if TYPE_CHECKING:
     from jmsclient.message.conversion import PropertyValue
 
@@ -72,8 +74,6 @@ _PER_SEND_PROPERTIES: Final = frozenset(
     (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
 """The properties that describe one particular send, such as its user and time. A forward is a new send, so it drops them."""
-_LIBRARY_PREFIX: Final = "JMS_jmsclient_"
-_ORIGINAL_DESTINATION: Final = "JMS_jmsclient_original_destination"
 
 Value = TypeVar("Value")
 
@@ -97,11 +97,11 @@ def kept_by_forward(
     A dead letter keeps the properties that record its failure, unless it was received from its original destination again. So an
     application can archive or requeue a dead letter by forwarding it (TR-70).
     """
-    is_dead_letter = properties.get(_ORIGINAL_DESTINATION, sent_to) != sent_to
+    is_dead_letter = properties[ORIGINAL_DESTINATION] != sent_to if ORIGINAL_DESTINATION in properties else FAILED_RUN in properties
     kept = {
         name: value
         for name, value in kept_by_copy(properties).items()
-        if name not in _PER_SEND_PROPERTIES and (is_dead_letter or not name.startswith(_LIBRARY_PREFIX))
+        if name not in _PER_SEND_PROPERTIES and (is_dead_letter or not name.startswith(PREFIX))
     }
     # An outbox derives the `uuid` property from the message id. A forward gets a new id, so it must drop such a `uuid`.
     if "uuid" in kept and f"ID:{kept['uuid']}" in (message_id, *map(properties.get, _ID_PROPERTIES)):

@@ -7,7 +7,7 @@ seconds, whereas JMS uses milliseconds. See Jakarta Messaging 3.1 sections 3.4 t
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy, deepcopy
 from dataclasses import replace
 from functools import lru_cache
@@ -40,6 +40,7 @@ from jmsclient.message.conversion import (
     header_text,
 )
 from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
+from jmsclient.message.dead_letter import ORIGIN_PROPERTIES, ORIGINAL_DESTINATION, with_changes
 from jmsclient.message.detached import COPIED_HEADERS, DetachedContent
 from jmsclient.message.json_text import from_json, json_type
 from jmsclient.message.typed_bodies import convert_content, converter
@@ -68,6 +69,7 @@ _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
 _SHARED, _BODY, _PROPERTIES = 1, 2, 4
 _RECEIVED = _SHARED | _BODY | _PROPERTIES
+_DROPS_ORIGIN = 8  # shares the slot of those flags, which saves an assignment per message
 _JSON_START = frozenset("{[ \t\r\n\ufeff")
 """The characters that can begin a JSON object or array.
 
@@ -144,12 +146,16 @@ class Message:
         delivery_count: int,
         acknowledge: Callable[[Message], None] | None = None,
         arrival: Any = None,
+        keeps_origin: bool = True,
     ) -> Message:
-        """Create a read-only message from received content. For internal use by consumers and triggers."""
+        """Create a read-only message from received content. For internal use by consumers and triggers.
+
+        `keeps_origin` is whether a forward keeps the properties that name a dead letter's origin.
+        """
         self = _new(cls)
         self._content = content
         self._body = _NOT_DECODED
-        self._read_only_flags = _RECEIVED
+        self._read_only_flags = _RECEIVED if keeps_origin else _RECEIVED | _DROPS_ORIGIN
         self._acknowledge = acknowledge
         self.arrival = arrival
         self.delivery_count = delivery_count
@@ -396,14 +402,24 @@ class Message:
             properties[DELIVERY_COUNT] = count
         return MappingProxyType(properties)
 
-    def _properties_to_send(self) -> dict[str, PropertyValue]:
-        """Return the properties that the application set. For a received message, return the properties that a forward keeps."""
+    @property
+    def _keeps_origin(self) -> bool:
+        return not self._read_only_flags & _DROPS_ORIGIN
+
+    def _properties_to_send(self, unproven: Callable[[Content], Iterable[str]]) -> dict[str, PropertyValue]:
+        """Return the properties that the application set. For a received message, return the properties that a forward keeps.
+
+        `unproven` returns the properties of a dead letter that the broker's records do not confirm.
+        """
         if not self._read_only_flags & _PROPERTIES:
             return dict(self._content.properties())
         # Use the content as it was received, because a send changes the id of the writable copy.
         source = self._content if self._read_only_flags & _SHARED else self._received
         properties = source.properties()
-        return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
+        kept = kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
+        if ORIGINAL_DESTINATION in kept:
+            return with_changes(kept, dict.fromkeys(unproven(source) if self._keeps_origin else ORIGIN_PROPERTIES))
+        return kept
 
     def _delivery_count_property(self) -> Int | None:
         """Return the value of `JMSXDeliveryCount`.

@@ -19,7 +19,7 @@ from itertools import islice
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -34,9 +34,10 @@ from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
+from jmsclient.message.dead_letter import ORIGINAL_DESTINATION
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
-from jmsclient.transport.origin import ORIGINAL_DESTINATION, Origin, origin_of, subscription_queue_of, unproven_properties
+from jmsclient.transport.origin import Origin, origin_of, subscription_queue_of, unproven_properties
 
 if TYPE_CHECKING:
     from jmsclient.transport.contract import Arrival
@@ -109,7 +110,7 @@ class DeadLetterQueue:
             if not arrivals:
                 if len(self._received) == self._capabilities.max_unsettled:
                     raise UnsupportedFeatureError(
-                        f"this connection can hold only {len(self._received)} messages of {self._queue.address}; use --limit"
+                        f"this connection can hold only {len(self._received)} messages of {display_name(self._queue)}; use --limit"
                     )
                 break
             self._received += arrivals
@@ -158,7 +159,7 @@ class DeadLetterQueue:
                 raise
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
-        """Send copies to a topic or exchange, and leave the originals on this queue."""
+        """Send the messages to a topic or exchange, and leave the dead letters on this queue."""
         self._send_and_accept([], partial(self._senders.send, target, self._copies(messages, target, delay)))
 
     def drop(self, messages: Sequence[Message]) -> None:
@@ -202,8 +203,8 @@ class DeadLetterQueue:
             arrivals += self._intake.take(len(messages))
         if missing := len(messages) - len(arrivals):
             raise IllegalStateError(
-                f"{missing} of {len(messages)} messages could not be received from {self._queue.address}; another consumer may "
-                "have them, so list the queue and try again"
+                f"{missing} of {len(messages)} messages could not be received from {display_name(self._queue)}; another "
+                "consumer may have them, so list the queue and try again"
             )
         return arrivals
 

@@ -9,62 +9,54 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from jmsclient.destination import Destination, display_name
-from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
+from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, InvalidDestinationError, JmsClientError
 from jmsclient.history.commands import Claim, Decide, Entry, Park, State
-from jmsclient.history.contract import new_token, stored_id
+from jmsclient.history.contract import DocumentHistory, ParkedMessage, new_token, stored_id
 from jmsclient.jms.connection import Connection
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.message.envelope import decode, encode
 from jmsclient.operations.browse import is_missing_queue, properties_of
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.origin import Origin, origin_of
-from jmsclient.trigger.execution.dead_letters import (
-    ERROR_TYPE,
-    FAILED_AT,
-    KEY,
-    ORIGINAL_DESTINATION,
-    PUT_BACK,
-    REASON,
-    STREAM_SUBSCRIPTION,
-    TRIGGER,
-    dead_letter_id,
-    failed_run,
-)
-
-if TYPE_CHECKING:
-    from jmsclient.history import DocumentHistory
-    from jmsclient.message import Message
+from jmsclient.trigger.execution.dead_letters import PUT_BACK, dead_letter_id
 
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
+MAX_TARGET_LENGTH = 1000
+"""The maximum length of the destination that a retry names, which exceeds what brokers accept as a name."""
 PARK_LEASE_SECONDS = 5.0
 """The lease in seconds for claiming a dead letter before it is parked. It is short because a single history call does both."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DeadLetterFilter:
-    """A predicate that selects dead letters by id, origin, reason and failure time. Unset fields match every message."""
+    """A predicate that selects dead letters by their ids and records. Unset fields match every message."""
 
     ids: tuple[str, ...] = ()
     origin: str | None = None
     """The address of the messages' original destination."""
+    service: str | None = None
+    subscription: str | None = None
     reason: str | None = None
     since: float | None = None
     before: float | None = None
 
     def __call__(self, message: Message) -> bool:
-        properties = properties_of(message)
+        record = record_of(message)
+        if self.service not in (None, record.service) or self.subscription not in (None, record.subscription):
+            return False
         if self.ids and not self.ids_of(message):
             return False
         if self.origin is not None and self.origin != displayed_origin(message):
             return False
-        if self.reason is not None and self.reason not in (properties.get(REASON), properties.get(ERROR_TYPE)):
+        if self.reason not in (None, record.reason, record.error_type):
             return False
         failure_time = failed_at(message)
         return (self.since is None or failure_time >= self.since) and (self.before is None or failure_time < self.before)
@@ -72,7 +64,7 @@ class DeadLetterFilter:
     def ids_of(self, message: Message) -> list[str]:
         """Return the filter's `ids` that equal the message's current id, original id, `uuid` property or business key."""
         properties = properties_of(message)
-        message_ids = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
+        message_ids = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), record_of(message).key)
         return [id_ for id_ in self.ids if id_ in message_ids]
 
     def missing(self, messages: Sequence[Message]) -> list[str]:
@@ -97,10 +89,21 @@ def peek_messages(connection: Connection, queue: Destination, max_received: int)
     yield from messages
 
 
+def record_of(message: Message) -> DeadLetterRecord:
+    """Return a message's record of its failure, which is empty if the properties cannot be decoded."""
+    return DeadLetterRecord.read(properties_of(message))
+
+
+def retry_target(name: str) -> Destination:
+    """Return the physical destination that an operator named for a retry. Raises InvalidDestinationError."""
+    if len(name) > MAX_TARGET_LENGTH:
+        raise InvalidDestinationError(f"the destination has {len(name):,} characters; expected at most {MAX_TARGET_LENGTH:,}")
+    return DestinationSettings.read().resolve(parse_destination(name))
+
+
 def failed_at(message: Message) -> float:
     """Return the Unix timestamp of the message's failure, or its send time if no failure time is recorded."""
-    failure_time = properties_of(message).get(FAILED_AT)
-    if isinstance(failure_time, int | float):
+    if (failure_time := record_of(message).failed_at) is not None:
         return failure_time
     with suppress(JmsClientError):
         return message.timestamp or 0.0
@@ -114,8 +117,7 @@ def displayed_origin(message: Message) -> str | None:
     """
     with suppress(JmsClientError):
         return origin_of(message.content).destination.address
-    unverified = properties_of(message).get(ORIGINAL_DESTINATION)
-    return None if unverified is None else str(unverified)
+    return record_of(message).original_destination
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +159,7 @@ class DeadLetterRetry:
             except JmsClientError as error:
                 yield RetryResult(message, problem=f"{error}; {self.advice}")
                 continue
-            if origin.by_worker and properties_of(message).get(STREAM_SUBSCRIPTION):
+            if origin.by_worker and record_of(message).stream_subscription:
                 yield RetryResult(message, problem=self._retry_for_trigger(message))
             else:
                 groups.setdefault(origin.destination, []).append(message)
@@ -194,7 +196,7 @@ class DeadLetterRetry:
         try:
             if self.target is not None:
                 self.letters.publish([message], target, self.delay)
-                return f"a copy was published, but {error}; once it has arrived, use {command_line('dead-letters drop')}"
+                return f"it was published, but {error}; once it has arrived, use {command_line('dead-letters drop')}"
             if not self.letters.origin_of(message).by_worker:
                 return f"the broker moved it here, and {error}; {self.advice}"
         except ConnectionLostError:
@@ -224,14 +226,14 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
     Raises:
         HistoryUnavailableError: The history did not respond.
     """
-    properties = message.content.properties()
-    trigger, token, run = properties.get(TRIGGER), new_token(), failed_run(properties) or ""
-    if not isinstance(trigger, str):
+    record = record_of(message)
+    trigger, token, run = record.trigger, new_token(), record.failed_run or ""
+    if trigger is None:
         return "it does not name its trigger"
     id_, source = dead_letter_id(message) or (f"none:{token}", "made-up")
     (entry,) = history.lookup_many(trigger, [(id_, source)])
     if entry is not None and entry.state is State.JOINED and run:
-        # The entry of a join set's member stays finished, so the copy gets its own. The set checks the token when the copy joins.
+        # The entry of a join set's member stays finished, so the parked message gets its own. The set checks its token.
         id_ = stored_id(f"{id_}#{run}")
         (entry,) = history.lookup_many(trigger, [(id_, source)])
     if entry is None or _is_claimable(entry, run):
@@ -244,6 +246,7 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
         is_parked = all(reply.done for reply in replies)
     else:  # An earlier retry may have parked the message and then stopped before it recorded the decision.
         is_parked = entry.state is State.IN_DOUBT and entry.reason == PUT_BACK and entry.decision != "duplicate"
+        is_parked = is_parked and _is_same_failure(history.get(trigger, id_), record)
     if is_parked and history.exchange([Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by)])[0].done:
         return None
     if entry is not None and entry.state in (State.COMPLETED, State.JOINED):
@@ -253,9 +256,15 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
 
 def _envelope_to_park(message: Message) -> bytes:
     """Encode a dead letter with its original destination in the header, from which a join finds the message's place in its set."""
-    copy = decode(encode(message.content)).plain()
-    copy.destination = displayed_origin(message)
-    return encode(copy)
+    parked = decode(encode(message.content)).plain()
+    parked.destination = displayed_origin(message)
+    return encode(parked)
+
+
+def _is_same_failure(parked: ParkedMessage | None, record: DeadLetterRecord) -> bool:
+    """Return whether a parked message stands for this dead letter, and not for another subscriber's with the same id."""
+    other = None if parked is None else DeadLetterRecord.read(decode(parked.envelope).properties())
+    return other is not None and (other.failed_run == record.failed_run if record.failed_run else other == record)
 
 
 def _is_claimable(entry: Entry, run: str) -> bool:

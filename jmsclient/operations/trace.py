@@ -23,9 +23,9 @@ from jmsclient.history.contract import SOURCES, stored_id_from_listing
 from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.dead_letter import KEY, DeadLetterRecord
 from jmsclient.operations.browse import valid_timestamp
 from jmsclient.transport.administration import MessageInfo
-from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, KEY, REASON, TRIGGER
 
 _OMITTED_FIELDS = {"time", "run", "event", "area", "trigger", "id", "text", "message_ids", "ids", "count", "sent", "begun"}
 
@@ -132,14 +132,15 @@ class Trace:
             properties: Mapping[str, Any] = {} if message is None else message.properties
             if "uuid" in properties:
                 self.names.add(str(properties["uuid"]))
-            if properties.get(KEY):
-                self.names.add(str(properties[KEY]))
-            if TRIGGER in properties:
-                self.triggers[str(properties[TRIGGER])] = None
+            record = DeadLetterRecord.read(properties)
+            if record.key:
+                self.names.add(record.key)
+            if record.trigger:
+                self.triggers[record.trigger] = None
             sent = message.timestamp if message is not None else None if info.age is None else now - info.age
             self.add_sent(sent, "broker", id_)
             details: dict[str, Any] = {"message_id": id_, "delivery_count": info.delivery_count}
-            details |= {"reason": properties.get(REASON), "error_text": properties.get(ERROR_TEXT)}
+            details |= {"reason": record.reason, "error_text": record.error_text}
             yield TraceStep(
                 time=now, source="broker", event=f"is {info.state}", location=str(destination), actor=info.owner, details=details
             )

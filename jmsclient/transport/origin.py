@@ -15,11 +15,8 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient.message.content import Content
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.dead_letter import FAILED_AT, ORIGIN_PROPERTIES, ORIGINAL_DESTINATION, TRIGGER  # noqa: F401  # released here
 from jmsclient.transport.addresses import plain_destination
-
-ORIGINAL_DESTINATION: Final = "JMS_jmsclient_original_destination"
-TRIGGER: Final = "JMS_jmsclient_trigger"
-FAILED_AT: Final = "JMS_jmsclient_failed_at"
 
 _ARTEMIS_MOVE_KEYS: Final = (
     ("x-opt-ORIG-ADDRESS", "x-opt-ORIG-QUEUE", "x-opt-ORIG-ROUTING-TYPE"),
@@ -120,13 +117,13 @@ def unproven_properties(content: Content, queue: Destination | None = None, **or
     """Return the names of the properties to remove from a dead letter before it is moved to another queue.
 
     These properties state that a worker dead-lettered the message. Unless `origin_of` confirms that, a sender may have forged them,
-    and the moved copy could be mistaken for a worker's dead letter. `origin_options` are passed to `origin_of`.
+    and the moved message could be mistaken for a worker's dead letter. `origin_options` are passed to `origin_of`.
     """
     try:
         by_worker = origin_of(content, queue, **origin_options).by_worker
     except JmsClientError:
         by_worker = False
-    return () if by_worker else (ORIGINAL_DESTINATION, TRIGGER)
+    return () if by_worker else ORIGIN_PROPERTIES
 
 
 def _moves(content: Content) -> Iterator[_Move]:

@@ -398,7 +398,7 @@ def _ensure_uuid(message: Message) -> tuple[Message, str]:
 def _snapshot(message: Message) -> Message:
     """Return a copy that later changes to the message do not affect. Received content is copied on write, so it stays encoded."""
     if message.shares_content:
-        return Message.received(message.content, message.delivery_count)
+        return Message.received(message.content, message.delivery_count, keeps_origin=message._keeps_origin)
     return with_overrides(message, {}, None, None, None)
 
 

@@ -218,10 +218,12 @@ class WorkerRun:
         self._check_namespaces(declarations)
         if config.outbox is not None:  # read only now, because the lifespan may have set the outbox
             self._start_relay(config.outbox.history, APPLICATION)
+        error_destinations = (self.transport.error_destination, *(declared.error_destination for declared in declarations))
+        error_addresses = {destination.address for destination in error_destinations if destination is not None}
         for declaration in declarations:
             if self._start_cancelled():
                 raise StoppedEarly
-            self._start_trigger(declaration)
+            self._start_trigger(replace(declaration, reads_dead_letters=declaration.destination.address in error_addresses))
             if self._namespace_guard is not None:
                 self._namespace_guard.add_streams(declaration, self.triggers[declaration.name].streams)
         if settings["control"] is not None:
@@ -268,6 +270,7 @@ class WorkerRun:
                 destinations.resolve(destination): destinations.options(destination)
                 for destination in self._config.definitions[name].destinations
             },
+            service=self._name if history is None or history.namespace == "default" else history.namespace,
             is_spare=name in self._config.spare_triggers,
         )
 

@@ -78,7 +78,7 @@ def test_commands_use_the_namespace_setting_and_short_trigger_names(cli, monkeyp
         ("dead-letters list", "name it with --queue"),
         ("dead-letters list --queue fialed", "fialed was not found"),
         ("dead-letters list --queue failed --limit 1", "stopped at message 1"),
-        ("dead-letters retry --queue failed --all --namespace shop", "has entries only in press"),
+        ("dead-letters retry --queue failed --all --assume-ours --namespace shop", "has entries only in press"),
     ],
 )
 def test_broker_commands_report_an_incomplete_search(cli, line, hint):

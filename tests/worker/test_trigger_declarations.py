@@ -18,6 +18,8 @@ NON_SETTING_FIELDS = {
     "loop",
     "context",
     "is_spare",
+    "service",
+    "reads_dead_letters",
     "destination_settings",
     "buffers",
     "relay",

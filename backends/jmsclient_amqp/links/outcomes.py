@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
+from jmsclient.message.dead_letter import ERROR_TEXT, ERROR_TYPE
 from jmsclient.transport.contract import Outcome, Verb
 from jmsclient.transport.default_outcome import FAILED, UNDELIVERABLE_HERE, DefaultOutcome
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified, rejected
@@ -54,7 +55,7 @@ def state_of_default(outcome: DefaultOutcome, product: ProductProfile) -> Delive
 def _service_bus_rejected(outcome: Outcome) -> DeliveryState:
     """Return the rejected state for Service Bus, which stores the error's info map as properties of the dead letter."""
     reason = (outcome.reason or "rejected")[:1024]
-    error = [outcome.properties.get(name) for name in ("JMS_jmsclient_error_type", "JMS_jmsclient_error_text")]
+    error = [outcome.properties.get(name) for name in (ERROR_TYPE, ERROR_TEXT)]
     description = ": ".join(str(part) for part in error if part)[:1024] or reason
     info = {**outcome.properties, "DeadLetterReason": reason, "DeadLetterErrorDescription": description}
     return rejected(Condition("com.microsoft:dead-letter", description, info))

@@ -1,6 +1,6 @@
 """Moves or discards messages that leave a queue unacknowledged: expired, dead-lettered or moved by an administrator.
 
-Runs under the broker's lock. A copy for the error destination ignores quotas, drops the original expiry, carries the reason in
+Runs under the broker's lock. A dead letter ignores quotas, drops the original expiry, carries the reason in
 its properties and shares the original's body.
 """
 
@@ -15,20 +15,15 @@ from jmsclient.destination import display_name
 from jmsclient.message import Body, Content, PropertyValue
 from jmsclient.message.content import properties_size
 from jmsclient.message.copy_rules import kept_by_copy
+from jmsclient.message.dead_letter import DELIVERIES, FAILED_AT, ORIGINAL_DESTINATION, REASON, DeadLetterRecord, with_changes  # noqa: F401  # released here
 from jmsclient.message.wire import WireDetails
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.store_writer import StoreWriter
 from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry
 
-ORIGINAL_DESTINATION = "JMS_jmsclient_original_destination"
-REASON = "JMS_jmsclient_reason"
-DELIVERIES = "JMS_jmsclient_deliveries"
-FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
 _DROPPED_HEADER = "delivery_time"
-_WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
-"""The properties that identify a dead letter's history entry when it is retried. A sender must not be able to set them."""
 
 
 class DeadLetterContent(Content):
@@ -41,10 +36,7 @@ class DeadLetterContent(Content):
     def __init__(self, content: Content, properties: Mapping[str, PropertyValue], expiration: float | None) -> None:
         self._content = content._content if isinstance(content, DeadLetterContent) else content
         self._expiration = expiration
-        kept_properties = {
-            name: value for name, value in kept_by_copy(content.properties()).items() if name not in _WORKER_PROPERTIES
-        }
-        self._properties = {**kept_properties, **properties}
+        self._properties = with_changes(kept_by_copy(content.properties()), properties)
         self.kind = content.kind
         self.message_id = content.message_id
 
@@ -79,23 +71,18 @@ def dead_letter(
     properties: Mapping[str, PropertyValue],
     expiration: float | None = None,
 ) -> DeadLetterContent:
-    """Return a copy of `content` for the error destination, with properties that describe the failure.
+    """Return the dead letter for `content`, with properties that describe the failure.
 
-    If the message has failed before, these properties replace the earlier values.
+    They replace the values of an earlier failure, and any that the sender wrote.
 
     Args:
         destination: The URI of the destination that the message left.
         deliveries: The number of times that the message was delivered.
         time: The time of the failure, in seconds since 1970.
-        expiration: The expiration time of the copy, which the error destination's settings determine.
+        expiration: The expiration time of the dead letter, which the error destination's settings determine.
     """
-    failure_properties: dict[str, PropertyValue] = {
-        ORIGINAL_DESTINATION: destination,
-        REASON: reason,
-        DELIVERIES: deliveries,
-        FAILED_AT: time,
-    }
-    return DeadLetterContent(content, {**failure_properties, **properties}, expiration)
+    record = DeadLetterRecord(original_destination=destination, reason=reason, deliveries=deliveries, failed_at=time)
+    return DeadLetterContent(content, {**record.properties(), **properties}, expiration)
 
 
 class DeadLetterRouter:

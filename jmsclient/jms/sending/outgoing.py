@@ -30,6 +30,7 @@ from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.json_text import has_fields
 from jmsclient.message.wire import WireDetails
 from jmsclient.options import check_seconds, checked_flag
+from jmsclient.transport.origin import unproven_properties
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
 _TEXT_BODY_TYPES = {str}
@@ -191,7 +192,7 @@ def with_overrides(
     content = copy._writable_content()
     content.wire = _wire_to_send(source)
     copy._body = content._body = checked_body(source.body(), source.kind, nested=content.wire is not None)[1]
-    content._properties = {**message._properties_to_send(), **content.properties()}
+    content._properties = {**message._properties_to_send(unproven_properties), **content.properties()}
     content.content_type = source.header("content_type")
     if content_type is not None or content_encoding is not None:
         content.set_content_headers(content_type, content_encoding)
@@ -229,7 +230,7 @@ def _from_message(message: Message, options: SendOptions, message_id: str, now: 
     if type(body) is dict or type(body) is list:
         # The caller may have changed the body since it was validated.
         body = checked_body(body, source.kind, nested=wire is not None)[1]
-    properties = message._properties_to_send() or None
+    properties = message._properties_to_send(unproven_properties) or None
     if properties:
         # Every send creates a new message, so drop the original id even if the application copied it.
         properties.pop(ORIGINAL_ID, None)

@@ -19,9 +19,8 @@ from jmsclient.destination import Destination, parse_destination, with_display_n
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit, emit_messages
 from jmsclient.history.contract import NO_LIMIT, DocumentHistory, ParkedMessage
-from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
-from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify
+from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify, owner_of
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import PAUSE_KINDS
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey
@@ -29,10 +28,10 @@ from jmsclient.operations.console.outbox import REFUSED, resolve_refusals
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
-from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
+from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger, record_of, retry_target
 from jmsclient.operations.trace import TraceStep
 from jmsclient.system.shell import command_line
-from jmsclient.trigger.execution.dead_letters import TRIGGER, dead_letter_id
+from jmsclient.trigger.execution.dead_letters import dead_letter_id
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, send_again
 from jmsclient.worker.status import OperatorRequest, TriggerAction
 
@@ -70,7 +69,15 @@ def settle_dead_letters(
     """
     requested = set(keys)
     with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
-        messages = letters.find(lambda message: identify(queue, message)[0] in requested, len(keys))
+        messages, owner = [], owner_of(deployment)
+        for message in letters.find(lambda message: identify(queue, message)[0] in requested, len(keys)):
+            if owner.owns(message):
+                messages.append(message)
+            elif service := owner.other_service(message):
+                yield identify(queue, message)[0], f"it failed in service {service!r}; use the console of that service"
+            else:
+                advice = f"if it is this service's, use {command_line('dead-letters')} with --assume-ours"
+                yield identify(queue, message)[0], f"it came from a topic or stream, and its service is unknown; {advice}"
         if retry_by is None:
             for start in range(0, len(messages), TRANSACTION_SIZE):
                 letters.drop(group := messages[start : start + TRANSACTION_SIZE])
@@ -87,7 +94,7 @@ def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> s
     Only the history that recorded the failure is used, because the trigger's workers do not read the other histories. Returns None
     on success, or the reason for the failure.
     """
-    trigger, history_key = str(message.content.properties().get(TRIGGER, "")), dead_letter_id(message)
+    trigger, history_key = record_of(message).trigger or "", dead_letter_id(message)
     for history in deployment.histories().values():
         if history.durable and history_key is not None and history.lookup_many(trigger, [history_key])[0] is not None:
             return park_for_trigger(history, message, by)
@@ -128,7 +135,7 @@ class ActionRequest:
     def target(self) -> Destination | None:
         """Return the physical destination that `to` names. Raises ConfigurationError."""
         try:
-            return None if self.to is None else DestinationSettings.read().resolve(parse_destination(self.to))
+            return None if self.to is None else retry_target(self.to)
         except InvalidDestinationError as error:
             raise ConfigurationError(str(error)) from error
 

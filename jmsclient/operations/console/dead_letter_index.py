@@ -23,14 +23,14 @@ from jmsclient.concurrency.queries import start_query
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, UnsupportedFeatureError
 from jmsclient.message import Message
-from jmsclient.operations.browse import properties_of, valid_timestamp
+from jmsclient.operations.browse import valid_timestamp
 from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.keys import MessageKey, digest
 from jmsclient.operations.console.text import Json, as_text, short_name
-from jmsclient.operations.dead_letters import SEARCH_LIMIT, displayed_origin, failed_at, peek_messages
-from jmsclient.trigger.execution import dead_letters as names
+from jmsclient.operations.dead_letter_owner import DeadLetterOwner
+from jmsclient.operations.dead_letters import SEARCH_LIMIT, displayed_origin, failed_at, peek_messages, record_of
 from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH, dead_letter_id
 
 MAX_LETTERS = 200_000
@@ -44,7 +44,21 @@ YIELD_EVERY, YIELD_SECONDS = 20, 0.0002
 """The scan sleeps for `YIELD_SECONDS` after every `YIELD_EVERY` messages, to release the GIL for handlers and requests."""
 MIN_RESCAN_INTERVAL = 30.0
 """The minimum number of seconds between two scans. Only a small index is rescanned sooner, and only on request."""
-_REASON_PROPERTIES = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR_AT)
+EXPLANATIONS = {
+    "handler_failed": "The handler raised an error or could not be given the body, and no retry was left.",
+    "unfinished": "The message had failed, but its worker stopped or lost its connection before it had sent the dead letter. "
+    "The handler was not called again. The error is only in that worker's log.",
+    "delivery_limit": "The message was delivered too often without being acknowledged. It may crash its worker.",
+    "no_id": "The message has no id, so the history cannot detect its duplicates. The handler was not called.",
+    "no_key": "The key for id_from or order_by could not be computed. The handler was not called.",
+    "no_activation": "The message has no activation id, so it cannot join a set. The handler was not called.",
+    "history_refused": "The history refused to store the message's entry.",
+    "in_doubt": "It is unknown whether the message was handled. Check your own data, because a retry may repeat its work.",
+    "expired": "The message expired before a consumer acknowledged it.",
+    "redelivery limit reached": "The broker moved the message here, because it was delivered too often.",
+}
+"""Explains each reason, or the part before its colon."""
+_NO_EXPLANATION = "The broker or another client put the message here. Its properties may say why."
 
 
 class ListedLetter(NamedTuple):
@@ -60,7 +74,7 @@ class ListedLetter(NamedTuple):
 
 @dataclass(slots=True)
 class FailureGroup:
-    """The dead letters on one queue that have the same origin, trigger, error and traceback, in queue order."""
+    """The dead letters on one queue that have the same origin, service, trigger, error and traceback, in queue order."""
 
     queue: str
     summary: Json
@@ -86,8 +100,15 @@ def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
     with suppress(JmsClientError):
         id_, failure_time = (dead_letter_id(message) or (id_,))[0], valid_timestamp(failed_at(message)) or 0.0
         body = None if message.message_id else message.content.body()
-    trigger = str(properties_of(message).get(names.TRIGGER, ""))[:500]
-    return MessageKey("dead", id_, trigger, digest((queue, message.message_id, failure_time, body))), failure_time
+    record = record_of(message)
+    identity = digest((queue, message.message_id, failure_time, body, record.service, record.subscription, record.failed_run))
+    return MessageKey("dead", id_, (record.trigger or "")[:500], identity), failure_time
+
+
+def owner_of(deployment: Deployment) -> DeadLetterOwner:
+    """Return the service for which the console acts. Raises the errors of `open_history`."""
+    histories = list(deployment.histories().values())
+    return DeadLetterOwner([deployment.name, *(history.namespace for history in histories)], lambda: histories)
 
 
 class DeadLetterIndex:
@@ -222,20 +243,26 @@ class DeadLetterIndex:
         return peek_messages(self._deployment.connection(), parse_destination(queue), SEARCH_LIMIT)
 
     def _add(self, queue: str, message: Message, *, cache_message: bool) -> None:
-        properties, (key, failure_time) = properties_of(message), identify(queue, message)
-        group_key = (queue, displayed_origin(message) or "", *(str(properties.get(name, "")) for name in _REASON_PROPERTIES))
-        group = self._groups.get(group_key) or self._groups.setdefault(group_key, FailureGroup(queue, _group_summary(group_key)))
-        hint, text = self._contents.hint(message), as_text(properties.get(names.ERROR_TEXT, ""), MAX_ERROR_LENGTH)
+        record, (key, failure_time) = record_of(message), identify(queue, message)
+        source = (queue, displayed_origin(message), record.service, record.subscription, record.trigger)
+        group_key = tuple(part or "" for part in (*source, record.reason, record.error_type, record.error_at))
+        if (group := self._groups.get(group_key)) is None:
+            summary = _group_summary(group_key) | {"foreign": owner_of(self._deployment).is_foreign(message)}
+            group = self._groups.setdefault(group_key, FailureGroup(queue, summary))
+        hint, text = self._contents.hint(message), as_text(record.error_text or "", MAX_ERROR_LENGTH)
         if group.letters and group.letters[-1].text == text:
             text = group.letters[-1].text  # equal texts share one string, because a group may have 200,000 of them
         group.letters.append(ListedLetter(key, message.message_id, failure_time, hint, text, message if cache_message else None))
 
 
 def _group_summary(group_key: tuple[str, ...]) -> Json:
-    queue, origin, trigger, reason, error, frames = map(as_text, group_key)
+    queue, origin, service, subscription, trigger, reason, error, frames = map(as_text, group_key)
     return {
         "reason": digest(group_key),
         "error": error or reason.replace("_", " ") or "no reason given",
+        "explanation": EXPLANATIONS.get(reason.partition(":")[0], _NO_EXPLANATION),
+        "service": service,
+        "subscription": subscription,
         "trigger": short_name(trigger),
         "destination": short_name(origin),
         "queue": short_name(queue),

@@ -94,7 +94,7 @@ def messages(message: Message) -> Sequence[Message]:
     content = message.content
     if not isinstance(content, SetContent):
         return (message,)
-    return [Message.received(member, message.delivery_count) for member in content.members]
+    return [Message.received(member, message.delivery_count, keeps_origin=False) for member in content.members]
 
 
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:

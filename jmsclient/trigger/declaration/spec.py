@@ -99,6 +99,10 @@ class Declaration:
     """The context variables of which each call gets a copy."""
     is_spare: bool = False
     """Whether an earlier process of `--workers` runs this trigger too. A stream is then left to that process."""
+    service: str = "default"
+    """The name by which a dead letter identifies its service: the history's namespace, or else the worker's name."""
+    reads_dead_letters: bool = False
+    """Whether `destination` is a known error destination. Elsewhere, a sender may have written a message's origin."""
     parallel_lanes: int = 1
     """The number of lanes that consume the destination in parallel, if this declaration describes one of these lanes."""
 

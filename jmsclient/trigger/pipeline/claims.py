@@ -17,10 +17,10 @@ from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
 from jmsclient.history.entries import KNOWN, Command, Reply
 from jmsclient.message import Message
+from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import key_function, may_compute_key
-from jmsclient.trigger.execution.dead_letters import FAILED_AT
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
@@ -87,10 +87,10 @@ class ClaimBatcher:
         """
         group: list[WorkItem] = []
         source, count = None, 0
-        build_message, new_token = Message.received, self._new_token
+        build_message, new_token, keeps_origin = Message.received, self._new_token, self._declaration.reads_dead_letters
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
-            message = build_message(content, delivery_count, _refuse_acknowledge, arrival)
+            message = build_message(content, delivery_count, _refuse_acknowledge, arrival, keeps_origin)
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:
@@ -154,9 +154,11 @@ class ClaimBatcher:
         return stored_id(key), "key"
 
     def submit_parked(self, arrival: Arrival) -> None:
-        """Claim a parked copy that has a decision, under the id with which it was parked."""
+        """Claim a parked message that has a decision, under the id with which it was parked."""
         parked: ParkedMessage = arrival.tag
-        message = Message.received(arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival)
+        message = Message.received(
+            arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival, self._declaration.reads_dead_letters
+        )
         item = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
         item.parked = parked
         if parked.decision == "join":  # a join set that expired before it was complete

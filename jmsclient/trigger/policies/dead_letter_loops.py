@@ -16,8 +16,8 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import MessageFormatError
 from jmsclient.message import PropertyValue
 from jmsclient.message.copy_rules import ROUNDS
+from jmsclient.message.dead_letter import ORIGINAL_DESTINATION, TRIGGER
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION, TRIGGER
 
 _EXIT_QUEUE = Queue("DLQ")
 """The queue for messages that have reached their delivery limit in a retry loop.

@@ -20,27 +20,20 @@ from jmsclient.errors import (
     MessageFormatError,
     MessageTooLargeError,
     describe_error,
+    printable,
 )
-from jmsclient.events import emit
+from jmsclient.events import emit, frames_of
 from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Reply, State
 from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.message import Content, PropertyValue
+from jmsclient.message.dead_letter import COPY_REFUSED, KEY, ORIGINAL_DESTINATION, DeadLetterRecord, with_changes
 from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable
 from jmsclient.transport.contract import RELEASE, RETRY, NotAQueueError, Outcome, Verb
 from jmsclient.trigger.declaration.joins import SetContent, with_source
-from jmsclient.trigger.execution.dead_letters import (
-    ERROR_TEXT,
-    ERROR_TYPE,
-    KEY,
-    MAX_ERROR_LENGTH,
-    REASON,
-    STREAM_SUBSCRIPTION,
-    TRIGGER,
-    failure_properties,
-)
+from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
 from jmsclient.trigger.state.context import TriggerContext
@@ -71,8 +64,6 @@ ENTRY_CHANGED_DELAY = 0.1
 """Seconds before a message is classified again, if its history entry changed during an attempt to park it."""
 IN_DOUBT = "in_doubt: "
 """The prefix of the dead letter reason for a message that was In Doubt."""
-COPY_REFUSED = "JMS_jmsclient_copy_refused"
-"""The property of a parked message that records why no error destination accepted it."""
 SEPARATE_KEY_REASONS = ("id_reused", "unknown_version")
 """The In Doubt reasons for which a message is parked under a separate key.
 
@@ -196,12 +187,10 @@ class Disposal:
         if item.parked is not None or self._declaration.durable:
             properties: dict[str, PropertyValue] = {}
             if refusal is not None:
-                properties = {
-                    name: value
-                    for name, value in self._failure_properties(item, reason, error).items()
-                    if name in (REASON, ERROR_TYPE, ERROR_TEXT)
+                earlier = DeadLetterRecord.read(readable(item.arrival.content).properties())
+                properties = _with_failure(earlier, reason, error).properties() | {
+                    COPY_REFUSED: describe_error(refusal, MAX_ERROR_LENGTH)
                 }
-                properties[COPY_REFUSED] = describe_error(refusal, MAX_ERROR_LENGTH)
             return (
                 yield from self.park(
                     item, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", properties=properties
@@ -287,7 +276,7 @@ class Disposal:
             after_release = self._context.commands.release(item, State.RETRYING, 0.0)
         self._report_dead_letter(item, reason, "the broker's error destination")
         return Redeliver(
-            Outcome(verb=Verb.DEAD_LETTER, reason=reason, properties=self._failure_properties(item, reason, error)),
+            Outcome(verb=Verb.DEAD_LETTER, reason=reason, properties=self._outcome_properties(item, reason, error)),
             after_release=after_release,
         )
 
@@ -368,7 +357,7 @@ class Disposal:
         if self._loop_has_ended(item):
             return (yield from self.dead_letter(item, reason, error))
         description = reason if error is None else type(error).__name__
-        outcome = replace(RETRY, reason=description, properties=self._failure_properties(item, reason, error))
+        outcome = replace(RETRY, reason=description, properties=self._outcome_properties(item, reason, error))
         yield from self.release(item, State.RETRYING)
         return Redeliver(outcome, wait, counted=True, in_order=True)
 
@@ -401,18 +390,29 @@ class Disposal:
     # -- reporting -----------------------------------------------------------------------------------------------------
 
     def _failure_properties(self, item: WorkItem, reason: str, error: BaseException | None) -> dict[str, PropertyValue]:
-        address = None if isinstance(item.arrival.content, SetContent) else _origin(item, self._declaration.destination)
-        properties = failure_properties(item.message, address, reason, error, self._clock.wall(), self._failed_run_token(item))
-        if item.source == "key":
-            properties[KEY] = item.id
-        # Clear the business key property that an earlier failure left on the message.
-        elif address is not None and KEY in readable(item.arrival.content).properties():
-            properties[KEY] = ""
-        if self._declaration.durable and self._declaration.has_stream_subscription:
-            properties[STREAM_SUBSCRIPTION] = self._declaration.subscription
-        elif address is not None and STREAM_SUBSCRIPTION in readable(item.arrival.content).properties():
-            properties[STREAM_SUBSCRIPTION] = ""
-        return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
+        declaration, content = self._declaration, item.arrival.content
+        wire = content.wire_details()
+        record = DeadLetterRecord(
+            original_destination=None if isinstance(content, SetContent) else _origin(item, declaration.destination),
+            service=declaration.service,
+            trigger=declaration.name,
+            subscription=declaration.subscription,
+            stream_subscription=declaration.subscription if declaration.durable and declaration.has_stream_subscription else None,
+            from_stream=declaration.destination.offset is not None or (wire and "x-stream-offset" in wire.annotations) or None,
+            key=item.id if item.source == "key" else None,
+            deliveries=item.message.delivery_count,
+            failed_at=self._clock.wall(),
+            failed_run=self._failed_run_token(item),
+        )
+        properties = _with_failure(record, reason, error).properties()
+        if isinstance(content, SetContent):  # each member has its own origin and key
+            del properties[ORIGINAL_DESTINATION], properties[KEY]
+        return properties | self.loop_of(item).dead_letter_properties()
+
+    def _outcome_properties(self, item: WorkItem, reason: str, error: BaseException | None) -> dict[str, PropertyValue]:
+        """Return the properties for a dead letter that the broker makes. They clear only what the message has."""
+        properties, present = self._failure_properties(item, reason, error), readable(item.arrival.content).properties()
+        return {name: value for name, value in properties.items() if value is not None or name in present}
 
     def _report_parked(self, item: WorkItem, reason: str) -> None:
         """Emit `parked`. For a failed message, which has no `in_doubt` event, include instructions for resolving it."""
@@ -455,6 +455,14 @@ class Disposal:
         )
 
 
+def _with_failure(record: DeadLetterRecord, reason: str, error: BaseException | None) -> DeadLetterRecord:
+    if error is None:
+        return replace(record, reason=reason, error_type=None, error_text=None, error_at=None)
+    text = describe_error(error, MAX_ERROR_LENGTH)  # one line, because a line feed would break a STOMP header
+    frames = printable(" > ".join(frames_of(error)), MAX_ERROR_LENGTH)
+    return replace(record, reason=reason, error_type=type(error).__name__, error_text=text, error_at=frames)
+
+
 def _is_permanent(error: BaseException | None) -> bool:
     """Return whether a send fails until the configuration changes: the queue is missing or forbidden, or rejects this message."""
     return error is not None and (isinstance(error, (ConfigurationError, *_MESSAGE_ERRORS)) or _is_permanent(error.__cause__))
@@ -469,9 +477,9 @@ def _envelope(content: Content, added_properties: dict[str, PropertyValue] | Non
     envelope = envelope_of(content)
     if not added_properties or isinstance(content, SetContent):
         return envelope
-    copy = decode(envelope).plain()
-    copy._properties = {**copy.properties(), **added_properties}
-    return envelope_of(copy)
+    parked = decode(envelope).plain()
+    parked._properties = with_changes(parked.properties(), added_properties)
+    return envelope_of(parked)
 
 
 def _origin(item: WorkItem, source: Destination) -> str:

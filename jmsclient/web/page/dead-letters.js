@@ -1,11 +1,13 @@
 /* The dead letter view. It groups messages by reason, so that a whole group shares one traceback and one retry button. */
 
-import { button } from "./elements.js";
+import { button, h } from "./elements.js";
 import { groupsView } from "./groups.js";
 import { emptyState, errorState, loadingState, refreshButton } from "./lists.js";
 import { load, performAction } from "./server.js";
-import { page } from "./state.js";
+import { page, render } from "./state.js";
 import { elapsed } from "./words.js";
+
+let chosenOwner = "";
 
 export function deadLettersView() {
 	const { reasons, path } = page;
@@ -14,7 +16,24 @@ export function deadLettersView() {
 	if (!reasons?.items || (!reasons.complete && !reasons.items.length)) return loadingState();
 	if (!reasons.items.length && !path[2])
 		return emptyState("good", "No dead letters", "The error destinations are empty.", refreshButton());
-	return groupsView("Dead letters", "dead_letter", describe);
+	return groupsView("Dead letters", "dead_letter", describe, ownerFilter(reasons.items));
+}
+
+const ownerOf = ({ service, subscription }) =>
+	[service && `service ${service}`, subscription && `subscription ${subscription}`].filter(Boolean).join(", ");
+
+/** Return a filter by service, or by one of its subscriptions. It has no control if there is nothing to choose. */
+function ownerFilter(groups) {
+	const labels = (group) => [ownerOf({ service: group.service }), ownerOf(group)].filter(Boolean);
+	const choices = [...new Set(groups.flatMap(labels))].sort();
+	const chosen = choices.includes(chosenOwner) ? chosenOwner : "";
+	const choose = (event) => ((chosenOwner = event.target.value), render());
+	const options = ["", ...choices].map((value) => h("option", { key: value, value, selected: value === chosen }, value || "All services"));
+	const select = h("select", { "aria-label": "Service and subscription", onchange: choose }, options);
+	return {
+		control: new Set(groups.map(ownerOf)).size > 1 && h("p", { key: "filter", class: "filter" }, select),
+		matches: (group) => !chosen || labels(group).includes(chosen),
+	};
 }
 
 /** Load dead letters from a broker that cannot browse. This receives and requeues them, so it counts as an action. */
@@ -26,11 +45,13 @@ async function loadByReceiving() {
 
 function describe(group) {
 	const from = group.destination && `, from ${group.destination}`;
+	const owner = ownerOf(group) && `, for ${ownerOf(group)}`;
 	const when = group.first ? ` The first failed ${elapsed(group.first)} ago, the last ${elapsed(group.last)} ago.` : "";
 	return {
 		heading: group.error,
-		source: group.trigger || group.destination,
-		facts: `on ${group.queue}${from}.${when}`,
-		all: { reason: group.reason, until: group.last },
+		explanation: group.explanation,
+		source: [group.trigger || group.destination, ownerOf(group)].filter(Boolean).join(", "),
+		facts: `on ${group.queue}${from}${owner}.${when}${group.foreign ? " Only that service can retry or drop them." : ""}`,
+		all: !group.foreign && { reason: group.reason, until: group.last },
 	};
 }

@@ -8,18 +8,22 @@ import { openReason } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { number, pluralize } from "./words.js";
 
-/** Return the groups of `page.reasons` beside the open group or message. `describe` returns a group's texts and its selection. */
-export function groupsView(title, state, describe) {
+/**
+ * Return the groups of `page.reasons` beside the open group or message. `describe` returns a group's texts and its selection.
+ * `filter.control` is shown above the groups that `filter.matches`.
+ */
+export function groupsView(title, state, describe, filter = { matches: () => true }) {
 	const { reasons, path } = page;
 	const open = openReason();
 	const note = reasons.complete ? reasons.more && "The list is truncated." : `Still loading: ${number(reasons.read)} so far.`;
 	return splitView(
 		[
 			listHeader(title),
+			filter.control,
 			h(
 				"ul",
 				{ class: "rows" },
-				reasons.items.map((group) => groupRow(group, describe(group), group === open)),
+				reasons.items.filter(filter.matches).map((group) => groupRow(group, describe(group), group === open)),
 			),
 			note && h("p", { class: "none next" }, note),
 		],
@@ -47,7 +51,7 @@ const groupRow = (group, { heading, source }, open) =>
 /** Return whether most of the group's messages have its `text`, so that the text can stand for the group. */
 const hasTypicalText = (group) => group.text_count * 2 > group.count;
 
-function groupDetails(group, { heading, facts, all }, state) {
+function groupDetails(group, { heading, explanation, facts, all }, state) {
 	const share = `${number(group.text_count)} of ${number(group.count)} have this text. The list shows the other texts.`;
 	const ownText = (message) => (message.text !== group.text || !hasTypicalText(group)) && message.text;
 	const count = remaining(group);
@@ -57,9 +61,10 @@ function groupDetails(group, { heading, facts, all }, state) {
 		h("a", { class: "back", href: hashFor(page.path[0]) }, "All groups"),
 		h("h1", null, wrappable(heading)),
 		h("p", { class: "lead" }, hasTypicalText(group) ? wrappable(group.text) : "The texts differ. The list shows each."),
+		explanation && h("p", { class: "facts" }, explanation),
 		hasTypicalText(group) && group.text_count < group.count && h("p", { class: "facts" }, share),
 		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : "No messages remain."),
-		groupActions(state, all, count),
+		all && groupActions(state, all, count),
 		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
 		h("h2", null, "Messages"),
 		messageRows(

@@ -25,7 +25,7 @@ export const decide = {
 			{
 				title: `Run ${name} again?`,
 				yes: "Run again",
-				text: "A worker runs the stored copy within 5 seconds. Any work already done is repeated.",
+				text: "A worker runs the parked message within 5 seconds. Any work already done is repeated.",
 			},
 		),
 	duplicate: (on, name) =>
@@ -49,7 +49,7 @@ export function messageView(back) {
 		message.hint,
 		message.trigger && `Trigger ${message.trigger}`,
 		message.destination && `To ${message.destination}`,
-		message.copies && `${pluralize(message.copies, "more copy", "more copies")} received`,
+		message.copies && `${pluralize(message.copies, "duplicate")} received`,
 	];
 	return h(
 		"article",
@@ -103,10 +103,10 @@ const contents = ({ body, properties, headers }) => [
 	h("h2", null, "Headers"),
 	fields(withPlainNames(headers)),
 ];
-const NAME_FIELDS = ["destination", "reply_to", "JMS_jmsclient_original_destination", "JMS_jmsclient_trigger"];
+const NAME_FIELDS = /^(destination|reply_to|JMS_jmsclient_\w+)$/;
 /** Shows `orders` for `queue:///orders`. Topics and names that need escaping keep their URI. */
 const withPlainNames = (pairs) =>
-	pairs.map(([name, value]) => [name, NAME_FIELDS.includes(name) ? value.replace(/^queue:\/\/\/(?=[\w/][\w./-]*$)/, "") : value]);
+	pairs.map(([name, value]) => [name, NAME_FIELDS.test(name) ? value.replace(/^queue:\/\/\/(?=[\w/][\w./-]*$)/, "") : value]);
 const fields = (pairs) =>
 	h(
 		"dl",
