@@ -178,8 +178,15 @@ class OutboxStore(ABC):
 
     def backlog_with_delayed(self, trigger: str, now: float) -> list[OutboxBacklog]:
         """Count all unsent messages per destination. A message that no relay has released by the Unix time `now` has an age."""
-        backlogs = {backlog.destination: backlog for backlog in self.backlog(trigger)}
-        for destination, (count, due) in self.count_delayed(trigger).items():
-            backlog = backlogs.get(destination) or OutboxBacklog(trigger, destination, 0, 0, 0, 0.0)
-            backlogs[destination] = replace(backlog, delayed=count, age=max(backlog.age, now - due))
-        return [backlogs[destination] for destination in sorted(backlogs)]
+        return with_delayed(trigger, self.backlog(trigger), self.count_delayed(trigger), now)
+
+
+def with_delayed(
+    trigger: str, queued: Sequence[OutboxBacklog], delayed: Mapping[str, tuple[int, float]], now: float
+) -> list[OutboxBacklog]:
+    """Combine the results of `OutboxStore.backlog` and `OutboxStore.count_delayed`."""
+    backlogs = {backlog.destination: backlog for backlog in queued}
+    for destination, (count, due) in delayed.items():
+        backlog = backlogs.get(destination) or OutboxBacklog(trigger, destination, 0, 0, 0, 0.0)
+        backlogs[destination] = replace(backlog, delayed=count, age=max(backlog.age, now - due))
+    return [backlogs[destination] for destination in sorted(backlogs)]

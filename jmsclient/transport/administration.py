@@ -154,6 +154,9 @@ class Administration(ABC):
     Any call raises UnsupportedFeatureError if the broker does not offer it.
     """
 
+    pause_kinds: tuple[str, ...] = ("consumption", "production", "insertion")
+    """The activities of a destination that this broker can pause."""
+
     # -- inspecting -------------------------------------------------------------------------------------------------
 
     @abstractmethod

@@ -94,6 +94,33 @@ def test_delayed_messages_wait_in_the_outbox(jms, worker):
     assert [jms.receive("out").body for _ in range(2)] == ["from the application", "from the trigger"]
 
 
+def test_delayed_message_is_cancelled_with_the_transaction():
+    uuid = outbox.send("out", "reminder", delivery_delay=600)
+    with transaction.atomic():
+        assert outbox.cancel(uuid)
+        transaction.set_rollback(True)
+    assert [async_to_sync(outbox.acancel)(uuid), outbox.cancel(uuid)] == [True, False]
+
+
+def test_handler_cancels_a_delayed_message_in_its_transaction(jms, worker):
+    uuids, results = [], []
+
+    @worker.trigger("in", outbox=True)
+    def handle(action: str, delivery: Delivery, atomic: HistoryTransaction):
+        if action == "remind":
+            uuids.append(delivery.send("out", "reminder", delivery_delay=600).uuid)
+        else:
+            results.append(delivery.cancel_delayed(uuids[0]))
+        if action == "fail":
+            raise ValueError
+
+    jms.run(worker)
+    for action in ("remind", "fail", "cancel", "cancel"):
+        jms.send("in", action)
+        jms.settled()
+    assert results == [True, True, False]
+
+
 @pytest.mark.parametrize(("action", "call_count", "error"), FIRST_CALLS.values(), ids=FIRST_CALLS)
 def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_count, error):
     calls = []

@@ -28,6 +28,7 @@ def test_console_retries_dead_letter_and_frees_hung_handler(
     wait_until(lambda: shop.worker.triggers["book"].counters["completed"] == 2)
     depths = [0, 2] if shop.connection.capabilities.administration else [None, None]
     shop.poll("now", lambda now: [row["messages_current"] for row in now["destinations"]["items"]] == depths, q=queue)
+    assert shop.get("now", q=queue)["destinations"]["items"][0]["pause_kinds"] == ["consumption"] * (broker == "artemis_url")
 
     if not shop.connection.capabilities.browse:
         assert shop.http("api/reasons", BEARER).status == 501

@@ -6,8 +6,10 @@ import time
 import pytest
 
 from jmsclient.destination import Queue
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.commands import Complete
 from jmsclient.history.outbox import OutboxQueue
+from jmsclient.operations.console.outbox import OutboxCounts
 from jmsclient.outbox.records import destination_of, new_content, to_record
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import BEARER, HOSTILE
@@ -64,6 +66,13 @@ def test_refused_messages_are_inspected_and_repaired_with_a_token(open_shop):
     assert "invoice-2: dropped." in str(shop.get("now")["log"])
 
 
+def test_delayed_messages_are_counted_and_are_no_problem(shop):
+    content = new_content(Queue("reminders"), "x", {"delivery_delay": 3600})
+    shop.history.exchange([Complete(trigger="book", id="1", token="t", outgoing=[to_record(Queue("reminders"), content, None)])])
+    now = shop.poll("now", lambda now: now["outbox"]["items"] and not now["problems"])
+    assert [(row["name"], row["waiting"], row["delayed"], row["age"]) for row in now["outbox"]["items"]] == [("reminders", 0, 1, 0)]
+
+
 def test_problem_without_a_known_start_is_marked(shop):
     shop.connection.administration.pause_consumption("orders")
     assert shop.wait_for_problem("orders: consumption is paused")["since_known"] is False
@@ -102,3 +111,51 @@ def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monke
     wait_for_text(page, "No messages remain.")
     assert page.get_by_role("button", name="Retry all", exact=True).is_disabled()
     assert waiting_destinations(shop) == ["queue:///billing"] * 110 + ["queue:///invoices"] * 2
+
+
+@pytest.mark.real
+@pytest.mark.rule("OP-9")
+def test_refusal_is_not_shown_as_resolved_while_the_outbox_is_unreadable(shop, visit, monkeypatch):
+    def fail(*_):
+        raise HistoryUnavailableError("it is down")
+
+    store_refused(shop, 1)
+    page = visit(shop.address)
+    problem = page.locator(".problems li", has_text="The broker refused")
+    problem.wait_for()
+    with monkeypatch.context() as patch:
+        patch.setattr(OutboxCounts, "rows", fail)
+        wait_for_text(problem, "not checked")
+        assert problem.get_attribute("class").startswith("wrong")
+        shop.act("drop", *shop.get("outbox")["items"][0]["keys"])
+    wait_for_text(problem, "resolved")
+
+
+@pytest.mark.real
+@pytest.mark.rule("OP-12")
+def test_focus_stays_in_the_view_after_a_refresh_and_a_bulk_retry(shop, visit):
+    store_refused(shop, 2)
+    page = visit(shop.address)
+    click_link(page, "See why")
+    page.get_by_role("button", name="Retry all 2").wait_for()
+    page.get_by_role("button", name="Refresh").press("Enter")
+    page.locator("button:focus", has_text="Refresh").wait_for()
+    page.get_by_role("button", name="Retry all 2").press("Enter")
+    page.get_by_role("dialog").get_by_role("button", name="Retry").press("Enter")
+    wait_for_text(page, "No messages remain.")
+    page.locator("article .choice:focus").wait_for()
+    page.get_by_role("button", name="Refresh").press("Enter")
+    page.locator(".nothing button:focus", has_text="Refresh").wait_for()
+
+
+@pytest.mark.real
+@pytest.mark.rule("OP-12")
+def test_tabs_on_a_phone_keep_their_labels_icons_and_badges_apart(shop, visit):
+    page = visit(shop.address, viewport={"width": 375, "height": 667})
+    overlaps = page.evaluate("""() => {
+        for (const badge of document.querySelectorAll("#tabs b")) Object.assign(badge, { className: "", textContent: "99k+" });
+        const parts = [...document.querySelectorAll("#tabs a > *")].map((part) => part.getBoundingClientRect());
+        const touch = (a, b) => a.left < b.right + 1 && b.left < a.right + 1 && a.top < b.bottom && b.top < a.bottom;
+        return parts.filter((a) => parts.some((b) => a !== b && touch(a, b))).length;
+    }""")
+    assert overlaps == 0

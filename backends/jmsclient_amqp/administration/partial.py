@@ -42,6 +42,7 @@ class PartialAdministration(Administration):
 
     product: ClassVar[str]
     unsupported_reasons: ClassVar[Mapping[str, str]]
+    pause_kinds: tuple[str, ...] = ()
 
     def _refuse(self, call: str) -> NoReturn:
         raise UnsupportedFeatureError(f"{call}: {self.product} {self.unsupported_reasons[call]}")

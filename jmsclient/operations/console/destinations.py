@@ -160,7 +160,8 @@ class DestinationMetrics:
             self._listed_at = now
         displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
-        new_rows = {address: self._query_row(connection, address) for address in self._addresses_due(displayed, now)}
+        actions = {"pause_kinds": _query_or_none(lambda: connection.administration.pause_kinds) or ()}
+        new_rows = {address: self._query_row(connection, address) | actions for address in self._addresses_due(displayed, now)}
         self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in displayed}
         self._rows = {address: new_rows.get(address) or self._rows[address] for address in displayed}
         return self._rows

@@ -1,18 +1,61 @@
-"""Finds, retries and drops refused outbox messages for the console (TR-82, OP-11). Every call reads the stores."""
+"""Counts outbox messages for the console, and finds, retries and drops the refused ones (TR-82, OP-11)."""
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import asdict
 
 from jmsclient.destination import Destination, with_display_names
+from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore, with_delayed
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey, digest
+from jmsclient.operations.console.polled_query import MAX_TTL, MIN_TTL
 from jmsclient.operations.console.text import Json, as_text, short_name
-from jmsclient.operations.refused_messages import Refusal, redirect, refusals_in
+from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in
 
 REFUSED = "refused"
 """The kind of a refused message's key, and its state."""
+TTL_PER_COUNTING_SECOND = 20
+"""Seconds to reuse a count of delayed messages per second that it took. An SQL store reads an index entry for each message."""
+
+
+class OutboxCounts:
+    """Counts the unsent messages for the overview. Use it from one thread at a time."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self._delayed: dict[tuple[OutboxStore, str], tuple[float, dict[str, tuple[int, float]]]] = {}
+        """The expiry time and result of the last `count_delayed`, by store and trigger."""
+
+    def rows(self, triggers: Iterable[str]) -> list[Json]:
+        """Return a row per outbox queue of application code and these triggers. Raises HistoryUnavailableError."""
+        # Remove duplicates, because two outbox stores may use the same tables.
+        unique = {
+            OutboxQueue(backlog.trigger, backlog.destination): (store, backlog)
+            for trigger in (APPLICATION, *triggers)
+            for store in self._deployment.outboxes()
+            for backlog in self._backlog(store, trigger)
+        }
+        return [
+            asdict(backlog)
+            | {
+                "name": short_name(queue.destination),
+                "trigger_name": short_name(queue.trigger),
+                "refused_since": oldest_refusal_time(store, queue) if backlog.refused else None,
+            }
+            for queue, (store, backlog) in sorted(unique.items())
+        ]
+
+    def _backlog(self, store: OutboxStore, trigger: str) -> list[OutboxBacklog]:
+        started = time.monotonic()
+        expiry, delayed = self._delayed.get((store, trigger), (started, {}))
+        if expiry <= started:
+            delayed = store.count_delayed(trigger)
+            if (seconds := time.monotonic() - started) > MIN_TTL / TTL_PER_COUNTING_SECOND:
+                self._delayed[store, trigger] = started + min(MAX_TTL, TTL_PER_COUNTING_SECOND * seconds), delayed
+        return with_delayed(trigger, store.backlog(trigger), delayed, time.time())
 
 
 def refusals_by_key(deployment: Deployment) -> dict[MessageKey, Refusal]:

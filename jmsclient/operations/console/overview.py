@@ -13,17 +13,16 @@ from dataclasses import asdict
 
 from jmsclient.destination import with_display_names
 from jmsclient.events import latest_warnings
-from jmsclient.history.outbox import APPLICATION, OutboxQueue
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.destinations import DestinationMetrics
+from jmsclient.operations.console.outbox import OutboxCounts
 from jmsclient.operations.console.polled_query import PolledQuery
-from jmsclient.operations.console.problems import Problem, find_problems, headline_of
+from jmsclient.operations.console.problems import Problem, checked_sources, find_problems, headline_of
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient.operations.console.text import Json, short_name
+from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.triggers import TriggerMetrics
-from jmsclient.operations.refused_messages import oldest_refusal_time
 
 REFRESH_TIMEOUT = 0.4
 """Seconds to wait for a refresh before the previous result is used."""
@@ -45,7 +44,8 @@ class Overview:
         self._direct_snapshots = PolledQuery(processes.query_directly)
         self._heartbeats = PolledQuery(self._watch_heartbeats)
         self._history = PolledQuery(self._query_histories)
-        self._outbox = PolledQuery(self._query_outboxes)
+        outbox_counts = OutboxCounts(deployment)
+        self._outbox = PolledQuery(lambda: outbox_counts.rows(self.triggers))
         self._broker = PolledQuery(destinations.sample)
         self._lock = threading.Lock()  # guards `_trigger_metrics` and `_first_seen`; never held while waiting
         self._trigger_metrics = TriggerMetrics()
@@ -134,7 +134,7 @@ class Overview:
             start_times = self._first_seen = self._start_times(problems, view["at"])
         view["headline"], view["summary"] = headline_of(view, problems)
         rows = [asdict(item) | {"since": start_times[item.key], "since_known": bool(item.since)} for item in problems]
-        return view | {"problems": rows}
+        return view | {"problems": rows, "checked": checked_sources(view, destinations)}
 
     def _start_times(self, problems: Sequence[Problem], now: float) -> dict[str, float]:
         """Return the start time of each problem by its key, or else the time at which the console first saw the problem."""
@@ -161,25 +161,6 @@ class Overview:
         if not direct_snapshots or heartbeats.keys() - direct_snapshots.keys():
             self._processes.watch()
         return heartbeats
-
-    def _query_outboxes(self) -> list[Json]:
-        triggers = (APPLICATION, *self.triggers)
-        # Remove duplicates, because two outbox stores may use the same tables.
-        unique = {
-            OutboxQueue(backlog.trigger, backlog.destination): (store, backlog)
-            for store in self._deployment.outboxes()
-            for trigger in triggers
-            for backlog in store.backlog(trigger)
-        }
-        return [
-            asdict(backlog)
-            | {
-                "name": short_name(queue.destination),
-                "trigger_name": short_name(queue.trigger),
-                "refused_since": oldest_refusal_time(store, queue) if backlog.refused else None,
-            }
-            for queue, (store, backlog) in sorted(unique.items())
-        ]
 
     def _query_histories(self) -> Json:
         items = []

@@ -6,8 +6,8 @@ The functions perform no I/O. The web page and `jmsclient top` display the texts
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Literal
 
@@ -36,6 +36,7 @@ class Problem:
         act: The action that the button performs.
         about: The key of the table row to mark.
         since: The start time, if it is known.
+        source: The data that shows the problem. Its absence means that it is resolved only if `checked_sources` lists this.
     """
 
     key: str
@@ -47,22 +48,40 @@ class Problem:
     act: Json | None = None
     about: str | None = None
     since: float | None = None
+    source: str | None = None
 
 
 def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     """Return all problems, errors first. `destinations` holds the rows of all sampled destinations."""
-    problems = [*_server_problems(overview), *_worker_problems(overview)]
+    problems = [*_server_problems(overview), *_from("workers", _worker_problems(overview))]
     for trigger in overview["triggers"]:
         waiting = sum(item["messages_current"] or 0 for item in destinations if item["name"] in trigger["destinations"])
-        problems += [
-            *_state_problems(trigger),
-            *_long_run_problems(trigger, waiting + trigger["kept"] + trigger["taken"], overview["at"]),
-        ]
+        problems += _from("triggers", _state_problems(trigger))
+        problems += _from("triggers", _long_run_problems(trigger, waiting + trigger["kept"] + trigger["taken"], overview["at"]))
     problems += _message_problems(overview)
-    problems += _outbox_problems(overview) if "outbox" in overview else ()
+    problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
     for destination in sorted(destinations, key=lambda item: item["name"]):
-        problems += _destination_problems(destination)
+        problems += _from(f"destination:{destination['key']}", _destination_problems(destination))
     return sorted(problems, key=lambda item: item.level != "wrong")
+
+
+def checked_sources(overview: Json, destinations: list[Json]) -> list[str]:
+    """Return the sources that were read completely, so that `find_problems` has found all their problems."""
+    has_workers = not overview["workers_error"]
+    has_triggers = has_workers and not any(worker["state"] == "silent" for worker in overview["workers"])
+    sources = {
+        "workers": has_workers,
+        "triggers": has_triggers,
+        "connections": has_triggers and not overview["destinations"]["error"],
+        "outbox": not overview["outbox"]["error"],
+        "in_doubt": overview["counts"]["in_doubt"] is not None,
+        "dead_letter": overview["counts"]["dead_letter"] is not None,
+    }
+    for destination in destinations:
+        is_known = None not in (destination["messages_current"], *destination["subscriptions"].values())
+        sources[f"destination:{destination['key']}"] = is_known
+        sources[f"trend:{destination['key']}"] = is_known and _has_trend(destination["chart"]) and not _hides_growth(destination)
+    return [source for source, is_checked in sources.items() if is_checked]
 
 
 def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
@@ -77,6 +96,10 @@ def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     return ", ".join(counts) or "All is well", summary
 
 
+def _from(source: str, problems: Iterable[Problem]) -> list[Problem]:
+    return [replace(problem, source=problem.source or source) for problem in problems]
+
+
 def _server_problems(overview: Json) -> Iterator[Problem]:
     if error := overview["destinations"]["error"]:
         yield Problem("broker", "wrong", "The broker is not responding", f"{error}. Processing resumes when it recovers.")
@@ -86,9 +109,8 @@ def _server_problems(overview: Json) -> Iterator[Problem]:
         )
     elif error := overview["workers_error"]:
         no_workers = not any(worker["state"] == "alive" for worker in overview["workers"])
-        yield Problem(
-            "unseen", "wrong" if no_workers else "look", "The worker list is incomplete", f"{error[0].upper()}{error[1:]}."
-        )
+        text = f"{error[0].upper()}{error[1:]}."
+        yield Problem("unseen", "wrong" if no_workers else "look", "The worker list is incomplete", text, source="workers")
 
 
 def _worker_problems(overview: Json) -> Iterator[Problem]:
@@ -102,9 +124,8 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
                 f"silent:{worker['key']}", "wrong", f"Worker {worker['name']} is not responding", text, since=worker["heard"]
             )
         elif worker["state"] == "alive" and not worker["connected"] and not overview["destinations"]["error"]:
-            yield Problem(
-                f"link:{worker['key']}", "wrong", f"Worker {worker['name']} has lost the broker", "It reconnects automatically."
-            )
+            title = f"Worker {worker['name']} has lost the broker"
+            yield Problem(f"link:{worker['key']}", "wrong", title, "It reconnects automatically.", source="connections")
     if dead := [worker for worker in workers if worker["state"] == "dead"]:
         last = max(dead, key=lambda worker: worker["heard"])
         text = f"The last was {last['name']}. A dead worker's unacknowledged messages are redelivered."
@@ -149,7 +170,9 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
             f"{pluralize(count, 'message is', 'messages are')} In Doubt",
             "Processing may be incomplete. A copy is kept until you decide.",
         )
-        yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=overview["history"]["in_doubt_since"])
+        title = title if overview["history"].get("in_doubt_exact", True) else f"About {title}"
+        since = overview["history"]["in_doubt_since"]
+        yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=since, source="in_doubt")
     if count := overview["counts"]["dead_letter"]:
         text = "Failed messages are kept until you retry or drop them."
         if top_reason := overview["commonest_reason"]:
@@ -164,6 +187,7 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
             "See why",
             ("dead-letters",),
             since=overview.get("dead_letters_since"),
+            source="dead_letter",
         )
 
 
@@ -194,16 +218,26 @@ def _destination_problems(destination: Json) -> Iterator[Problem]:
     if destination["blocked_senders"]:
         text = f"{pluralize(destination['blocked_senders'], 'sender is', 'senders are')} blocked."
         yield Problem(f"full:{row_key}", "wrong", f"{name} is full", text, "Details", ("now", row_key), about=row_key)
-    elif destination["role"] != "errors" and not destination["consumption_paused"] and _is_growing(destination["chart"]):
+    if destination["role"] != "errors" and not _hides_growth(destination) and _is_growing(destination["chart"]):
         text = f"{waiting}, and " + (
             "there are no consumers." if destination["consumers_current"] == 0 else "consumers are falling behind."
         )
-        yield Problem(f"grows:{row_key}", "look", f"{name} is growing", text, "Details", ("now", row_key), about=row_key)
+        title, source = f"{name} is growing", f"trend:{destination['key']}"
+        yield Problem(f"grows:{row_key}", "look", title, text, "Details", ("now", row_key), about=row_key, source=source)
+
+
+def _hides_growth(destination: Json) -> bool:
+    """Return whether another problem of the destination is reported instead of its growth."""
+    return bool(destination["blocked_senders"] or destination["consumption_paused"])
+
+
+def _has_trend(chart: Json | None) -> bool:
+    return chart is not None and None not in chart["waiting"][-5:]
 
 
 def _is_growing(chart: Json | None) -> bool:
     """Return whether the queue depth rose across the last four complete points of the chart, and has not dropped back since."""
-    if chart is None or None in chart["waiting"][-5:]:
+    if chart is None or not _has_trend(chart):
         return False
     *points, current_depth = chart["waiting"][-5:]
     return current_depth >= max(MIN_GROWING_DEPTH, points[-2]) and all(before < after for before, after in pairwise(points))

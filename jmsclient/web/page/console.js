@@ -4,6 +4,7 @@ import { deadLettersView } from "./dead-letters.js";
 import { showHelp } from "./dialogs.js";
 import { $, button, h, icon, patch } from "./elements.js";
 import { findView } from "./find.js";
+import { keepingFocus } from "./focus.js";
 import { inDoubtView } from "./in-doubt.js";
 import { emptyState, loadingState } from "./lists.js";
 import { nowView } from "./now.js";
@@ -11,7 +12,7 @@ import { outboxView } from "./outbox.js";
 import { load, openStream, refresh, unlock } from "./server.js";
 import { storeToken } from "./session.js";
 import { clearLists, hashFor, page, render, wideScreen } from "./state.js";
-import { clockTime, number } from "./words.js";
+import { clockTime, number, shortNumber } from "./words.js";
 
 const VIEWS = {
 	now: ["Now", nowView],
@@ -21,6 +22,7 @@ const VIEWS = {
 	find: ["Messages", findView],
 };
 
+const phone = matchMedia("(max-width: 639px)");
 const STALE_AFTER_MS = 4500; // the data is marked as stale after this long without an update
 
 function drawPage() {
@@ -35,7 +37,7 @@ function drawPage() {
 				{ href: hashFor(view), "aria-current": path[0] === view && "page" },
 				icon(view),
 				h("span", null, name),
-				count && h("b", { class: counts[count] ? "" : "zero" }, number(counts[count])),
+				count && h("b", { class: counts[count] ? "" : "zero" }, badgeText(count)),
 			),
 		),
 	);
@@ -61,6 +63,12 @@ function drawPage() {
 	revealOpenRow();
 }
 
+function badgeText(name) {
+	const count = page.now?.counts[name];
+	if (phone.matches) return shortNumber(count);
+	return (name === "in_doubt" && page.now?.history.in_doubt_exact === false ? "~" : "") + number(count);
+}
+
 /** Scroll the newly opened row into view and focus it, as soon as it has been rendered. */
 function revealOpenRow() {
 	const row = page.rowToReveal && document.querySelector("tr.open");
@@ -79,6 +87,8 @@ function pathOf(hash) {
 	}
 }
 
+const errorsFirst = ([, first], [, second]) => (second.level === "wrong") - (first.level === "wrong");
+
 function route() {
 	if (location.hash.startsWith("#token=")) {
 		storeToken(location.hash.slice("#token=".length));
@@ -88,7 +98,8 @@ function route() {
 	const path = pathOf(location.hash);
 	const viewChanged = path[0] !== page.path[0];
 	if (viewChanged) {
-		page.problems = new Map((page.now?.problems ?? []).map((problem) => [problem.key, problem]));
+		const remaining = [...page.problems].filter(([, problem]) => problem.absent !== "resolved");
+		page.problems = new Map(remaining.map(([key, problem]) => [key, { ...problem, fresh: false }]).sort(errorsFirst));
 		clearLists();
 	}
 	const openedDetails = path.length > page.path.length && !wideScreen.matches && path[0] !== "now";
@@ -137,7 +148,7 @@ $("find").onsubmit = (event) => {
 	else location.hash = address;
 };
 $("skip").onclick = () => $("main").focus();
-addEventListener("render", drawPage);
+addEventListener("render", () => keepingFocus(drawPage));
 addEventListener("hashchange", route);
 document.addEventListener("visibilitychange", openStream);
 wideScreen.addEventListener("change", () => load());

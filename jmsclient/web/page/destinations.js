@@ -81,6 +81,7 @@ export function destinationsTable({ total, items, error }) {
 
 function destinationDetails(destination) {
 	const pauseControl = (kind, description) =>
+		destination.pause_kinds.includes(kind) &&
 		h(
 			"li",
 			null,
@@ -108,12 +109,15 @@ function destinationDetails(destination) {
 					)
 				: h("p", null, destination.messages_pending === 0 ? "None." : "Unknown."),
 		),
-		h(
-			"ul",
-			{ class: "acts" },
-			pauseControl("consumption", "Stops delivery; sends are still accepted."),
-			pauseControl("production", "Refuses new sends; delivery continues."),
-		),
+		// Without statistics, the page cannot tell whether the destination is paused, or whether this user may pause it.
+		destination.chart &&
+			destination.pause_kinds.length > 0 &&
+			h(
+				"ul",
+				{ class: "acts" },
+				pauseControl("consumption", "Stops delivery; sends are still accepted."),
+				pauseControl("production", "Refuses new sends; delivery continues."),
+			),
 		page.holders?.items?.length > 0 &&
 			h("ul", { class: "runs", "aria-label": "Consumers holding messages" }, page.holders.items.map(holderRow)),
 	);

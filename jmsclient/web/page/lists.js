@@ -15,9 +15,10 @@ export function messageRows(hrefOf, subtitleOf, selectable) {
 		return memoize(message, rowState, () => messageRow(message, hrefOf(message), subtitleOf(message), selectable, ...rowState));
 	});
 	const remaining = page.handled.has(openReason()?.reason) ? 0 : list.total - list.items.length;
+	const total = (list.exact === false ? "about " : "") + number(list.total);
 	return [
 		h("ul", { class: "rows" }, rows),
-		remaining > 0 && h("p", { class: "next" }, button(`Show ${Math.min(100, remaining)} more of ${number(list.total)}`, loadMore)),
+		remaining > 0 && h("p", { class: "next" }, button(`Show ${Math.min(100, remaining)} more of ${total}`, loadMore)),
 	];
 }
 
@@ -48,7 +49,7 @@ function toggleSelection(key) {
 	render();
 }
 export const loadingState = () => h("p", { class: "none wait" }, "Loading…");
-export const errorState = (text, next = button("Try again", refresh)) =>
+export const errorState = (text, next = button("Try again", refresh, { "data-control": "refresh" })) =>
 	h("div", { class: "failed" }, icon("wrong"), h("p", null, text), next);
 export const emptyState = (shape, title, text, next) =>
 	h("div", { class: "nothing" }, icon(shape), h("h1", null, title), h("p", null, text), next);
@@ -65,7 +66,10 @@ export const selectionBar = (...buttons) =>
 /** Return the refresh button, which shows the number of new messages. Rows are not added automatically, so they never shift. */
 export function refreshButton() {
 	const newCount = newMessageCount();
-	return button(newCount > 0 ? `${number(newCount)} new, show` : "Refresh", refresh, { class: newCount > 0 ? "" : "plain" });
+	return button(newCount > 0 ? `${number(newCount)} new, show` : "Refresh", refresh, {
+		class: newCount > 0 ? "" : "plain",
+		"data-control": "refresh",
+	});
 }
 export const listHeader = (title, ...buttons) => h("div", { class: "head" }, h("h1", null, title), buttons, refreshButton());
 export const splitView = (left, right, showDetails) =>

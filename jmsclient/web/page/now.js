@@ -5,13 +5,14 @@ import { button, h, icon, wrappable } from "./elements.js";
 import { performAction } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { triggersTable } from "./triggers.js";
-import { clockTime, duration, elapsed, elapsedElement, number } from "./words.js";
+import { clockTime, duration, elapsed, elapsedElement, number, pluralize } from "./words.js";
 
 export function nowView() {
 	const { destinations, triggers, workers, headline, summary } = page.now;
 	const problems = [...page.problems.values()];
+	const unchecked = problems.filter((problem) => problem.absent === "not checked").length;
 	return [
-		h("h1", { key: "h1" }, headline),
+		h("h1", { key: "h1" }, unchecked && !page.now.problems.length ? `${pluralize(unchecked, "problem")} not checked` : headline),
 		h("p", { key: "sum", class: "sum" }, summary),
 		problems.length > 0 && h("ul", { key: "problems", class: "problems", "aria-label": "Problems" }, problems.map(problemRow)),
 		h(
@@ -31,22 +32,23 @@ export function nowView() {
 }
 
 function problemRow(problem) {
-	const control = problem.resolved
-		? problem.label && h("span", { class: "over" }, "resolved")
+	const resolved = problem.absent === "resolved";
+	const control = problem.absent
+		? (problem.label || !resolved) && h("span", { class: resolved ? "over" : "unchecked" }, problem.absent)
 		: problem.act
 			? button(problem.label, () => performAction(problem.act), { "data-row": problem.key })
 			: problem.go && h("a", { class: "button", href: hashFor(...problem.go), "data-row": problem.key }, problem.label);
 	return h(
 		"li",
-		{ key: problem.key, class: `${problem.resolved ? "gone" : problem.level}${problem.fresh ? " fresh" : ""}` },
-		icon(problem.resolved ? "good" : problem.level),
+		{ key: problem.key, class: `${resolved ? "gone" : problem.level}${problem.fresh ? " fresh" : ""}` },
+		icon(resolved ? "good" : problem.level),
 		h(
 			"div",
 			null,
 			h(
 				"strong",
 				null,
-				h("span", { class: "unseen" }, problem.resolved ? "Resolved: " : problem.level === "wrong" ? "Error: " : "Warning: "),
+				h("span", { class: "unseen" }, resolved ? "Resolved: " : problem.level === "wrong" ? "Error: " : "Warning: "),
 				wrappable(problem.title),
 			),
 			h("p", null, wrappable(problem.text)),
@@ -82,14 +84,16 @@ function historySection({ items = [], error }) {
 	return sideSection("history", "History", listOrEmpty("dl", "figures", rows, error ?? "None, so duplicates are not detected."));
 }
 
-function outboxSection({ items = [] } = {}) {
+function outboxSection({ items = [], error } = {}) {
 	const rows = items.map((backlog) => {
-		const counts = ["waiting", "refused", "held"].filter((name) => backlog[name]).map((name) => `${number(backlog[name])} ${name}`);
+		const counts = ["waiting", "refused", "held", "delayed"]
+			.filter((name) => backlog[name])
+			.map((name) => `${number(backlog[name])} ${name}`);
 		const note = `from ${backlog.trigger_name || "application code"}${backlog.waiting ? `, oldest ${duration(backlog.age)}` : ""}`;
 		const lines = counts.map((count) => h("div", null, count));
 		return metric(`${backlog.trigger} ${backlog.destination}`, backlog.name, note, lines);
 	});
-	return rows.length > 0 && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows));
+	return (rows.length > 0 || Boolean(error)) && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows, error));
 }
 
 /** Return an event as at most two lines, which open to its whole text. */

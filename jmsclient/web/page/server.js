@@ -37,13 +37,16 @@ export async function unlock() {
 
 function onOverview(overview) {
 	const previous = page.problems;
-	page.problems = new Map([...previous].map(([key, problem]) => [key, { ...problem, resolved: true }]));
+	// A problem that is missing from the overview is resolved only if its source could be read.
+	const isResolved = ({ absent, source }) => absent === "resolved" || !source || overview.checked.includes(source);
+	const markAbsent = (problem) => ({ ...problem, absent: isResolved(problem) ? "resolved" : "not checked" });
+	page.problems = new Map([...previous].map(([key, problem]) => [key, markAbsent(problem)]));
 	for (const problem of overview.problems) {
 		const fresh = previous.has(problem.key) ? previous.get(problem.key).fresh : page.now !== null;
 		if (fresh && !previous.has(problem.key) && problem.level === "wrong") showStatus(`New: ${problem.title}.`);
 		page.problems.set(problem.key, { ...problem, fresh });
 	}
-	const settled = Object.values(LISTS).some(({ count }) => overview.counts[count] < page.now?.counts[count]);
+	const settled = Object.values(LISTS).some(({ count }) => (overview.counts[count] ?? Infinity) < page.now?.counts[count]);
 	Object.assign(page, { now: overview, updatedAt: Date.now() });
 	if (page.listed) page.listed.lowest = Math.min(page.listed.lowest, currentCount() ?? Infinity);
 	showProgress();

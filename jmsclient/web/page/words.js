@@ -9,6 +9,8 @@ const DAYS = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" }
 const UNKNOWN = "–"; // shown instead of 0 for a value that was not reported
 
 export const number = (value) => (value == null ? UNKNOWN : NUMBERS.format(Math.round(value)));
+/** Format a count for a narrow badge, rounded down: 999, 1k, 99k, 99k+. */
+export const shortNumber = (value) => (value >= 1e5 ? "99k+" : value >= 1000 ? `${Math.floor(value / 1000)}k` : number(value));
 export const rate = (value) => (value > 0 && value < 9.95 ? value.toFixed(1) : number(value));
 export const pluralize = (count, singular, plural = singular + "s") => `${number(count)} ${count === 1 ? singular : plural}`;
 export const clockTime = (at, withMilliseconds) =>

@@ -48,6 +48,7 @@ class ArtemisAdministration(PartialAdministration):
     """The administration of an Artemis broker."""
 
     product = "Artemis"
+    pause_kinds = ("consumption",)
     unsupported_reasons = {  # noqa: RUF012  # this class attribute is never modified
         "reset_statistics": "keeps no high-water marks that could be reset",
         "pause_production": "blocks senders only after a delay and does not report that state; use pause_consumption",

@@ -1,0 +1,46 @@
+"""A problem counts as resolved only if the console could read its source (OP-9)."""
+
+import pytest
+
+from jmsclient.operations.console.problems import checked_sources, find_problems
+
+pytestmark = pytest.mark.rule("OP-9")
+WORKER = {"key": "w", "name": "w", "state": "alive", "connected": False, "heard": 1.0}
+TRIGGER = {"key": "t", "name": "t", "destinations": [], "state": "suspended", "reason": None, "long_runs": []}
+TRIGGER |= dict.fromkeys(("processes", "processes_in_state", "kept", "taken"), 1)
+QUEUE = {"key": "q", "name": "q", "role": "consumed", "messages_current": 500, "subscriptions": {}, "consumers_current": 0}
+QUEUE |= {"blocked_senders": 0, "consumption_paused": False, "production_paused": True, "insertion_paused": False}
+QUEUE |= {"chart": {"waiting": [100, 200, 300, 400, 500]}}
+COUNTS = {"in_doubt": 1, "dead_letter": 1}
+OVERVIEW = {
+    "at": 1.0,
+    "counts": COUNTS,
+    "commonest_reason": None,
+    "destinations": {"error": None},
+    "history": {"error": None, "in_doubt_since": 1.0},
+    "outbox": {"items": [{"refused": 1, "held": 0, "age": 0.0}], "error": None},
+    "workers": [WORKER],
+    "workers_error": None,
+    "triggers": [TRIGGER],
+}
+PAUSED, GROWING, SUSPENDED = "production:destination:q", "grows:destination:q", "state:trigger:t"
+
+
+@pytest.mark.parametrize(
+    ("change", "queues", "unchecked"),
+    [
+        ({}, [QUEUE], set()),
+        ({"outbox": {"items": [], "error": "slow"}}, [QUEUE], {"outbox:refused"}),
+        ({"history": {"error": "slow"}, "counts": COUNTS | {"in_doubt": None}}, [QUEUE], {"in_doubt"}),
+        ({"destinations": {"error": "slow"}, "counts": COUNTS | {"dead_letter": None}}, [], {"dead", "link:w", PAUSED, GROWING}),
+        ({"workers": [], "triggers": [], "workers_error": "slow"}, [QUEUE], {"link:w", SUSPENDED}),
+        ({"workers": [WORKER | {"state": "silent"}], "triggers": []}, [QUEUE], {"link:w", SUSPENDED}),
+        ({}, [QUEUE | {"messages_current": None, "production_paused": None, "chart": None}], {PAUSED, GROWING}),
+        ({}, [QUEUE | {"chart": {"waiting": [100, 200, None, 400, 500]}}], {GROWING}),
+        ({}, [QUEUE | {"consumption_paused": True}], {GROWING}),
+    ],
+)
+def test_problems_that_vanish_with_their_source_are_unchecked(change, queues, unchecked):
+    before, overview = find_problems(OVERVIEW, [QUEUE]), OVERVIEW | change
+    assert {problem.key for problem in before} - {problem.key for problem in find_problems(overview, queues)} == unchecked
+    assert {problem.key for problem in before if problem.source not in checked_sources(overview, queues)} == unchecked
