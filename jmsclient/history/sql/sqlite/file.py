@@ -52,6 +52,16 @@ _FORMAT_1_VIEW = """CREATE TEMP VIEW IF NOT EXISTS entries AS
     SELECT *, NULL AS decision, NULL AS decided_by, NULL AS decided_at FROM main.entries"""
 _ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)", notices.TABLE: statements.CREATE_NOTICES}
 """Tables that a file of any format may lack. Older releases ignore them."""
+# Older releases gave one time to a batch, and ordered it by rowid. The index orders by `lease_until` alone, so spread the times.
+_ADD_PARKED_INDEX = (
+    "CREATE INDEX parked_times ON parked (parked_at)",
+    """UPDATE entries SET lease_until = (
+        SELECT parked_at + 1e-6 * (p.rowid - (SELECT min(rowid) FROM parked WHERE parked_at = p.parked_at)) FROM parked p
+        WHERE (namespace, trigger_id, source, id) = (entries.namespace, entries.trigger_id, entries.source, entries.id))
+    WHERE state = 'in_doubt' AND decision IS NOT 'join'""",
+    "DROP INDEX parked_times",
+    statements.CREATE_PARKED_INDEX.replace("ON jmsclient_", "ON "),
+)
 
 
 def shared_memory_of(path: Path) -> Path:
@@ -130,7 +140,8 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
                     connection.execute(statement)
                 connection.execute(f"PRAGMA user_version = {FORMAT}")
         if migrate:
-            for statement in (*_ADDED_TABLES.values(), statements.CREATE_PARKED_INDEX.replace("ON jmsclient_", "ON ")):
+            lacks_index = tables.missing(connection, [statements.PARKED_INDEX])
+            for statement in (*_ADDED_TABLES.values(), *(_ADD_PARKED_INDEX if lacks_index else ())):
                 connection.execute(statement)
         offset = tables.load_clock_offset(driver_of(connection), clock, "boot", "entries")
         connection.execute("COMMIT")

@@ -1,0 +1,152 @@
+"""The built-in stores list parked messages in the order of parking, through an index, and also without it."""
+
+import sqlite3
+from contextlib import closing, contextmanager
+from itertools import islice
+
+import pytest
+
+from jmsclient.errors import ConfigurationError
+from jmsclient.history import Claim, Decide, DocumentHistory, Park, Release, SqlHistory, State, open_history
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.redis.store import RedisHistory
+from jmsclient.history.sql import parked, tables
+from jmsclient.history.sql.statements import PARKED_INDEX
+from jmsclient.testing.history_conformance.listing_checks import ListingChecks
+
+pytestmark = pytest.mark.rule("TR-34")
+IDS = [str(number * 7 % 12) for number in range(12)]
+
+
+def ids(messages):
+    return [message.id for message in messages]
+
+
+def park_all(history, names=IDS):
+    history.exchange([Park(trigger="orders", id=id_, token="parker", envelope=b"x", reason="timeout") for id_ in names])
+
+
+def decide_all(history, names=IDS):
+    history.exchange([Decide(trigger="orders", id=id_, token="", decision="new", by="operator") for id_ in names])
+
+
+def drop_index(history):
+    with history._writing() as driver:
+        driver.execute(f"DROP INDEX {PARKED_INDEX}")
+
+
+def has_index(history):
+    with history._reading() as driver:
+        return not tables.missing(driver, [PARKED_INDEX])
+
+
+def test_one_batch_keeps_its_order_however_it_is_decided(history):
+    park_all(history)
+    assert ids(history.in_doubt()) == ids(history.scan_parked(page_size=5)) == IDS
+    decide_all(history, sorted(IDS))
+    assert ids(history.decided("orders")) == ids(history.scan_parked(decided=True, page_size=5)) == IDS
+
+
+def test_poll_passes_running_messages_and_keeps_the_place_of_a_retry(history):
+    park_all(history)
+    decide_all(history)
+    history.exchange([Claim(trigger="orders", id=id_, token="worker", decided=True) for id_ in IDS[:4]])
+    history.exchange([Release(trigger="orders", id=IDS[1], token="worker", to=State.RETRYING)])
+    assert ids(history.decided("orders", limit=3)) == [IDS[1], *IDS[4:6]]
+
+
+def test_scan_passes_messages_that_share_a_time(history):
+    """An older release gives one time to all messages of a batch."""
+    if isinstance(history, MemoryHistory):
+        pytest.skip("no other release writes to this store")
+    if not isinstance(history, RedisHistory):
+        history._parking_clock.next = lambda now: 1000.5
+    park_all(history)
+    if isinstance(history, RedisHistory):
+        client, index = history._servers._client, history._keys.index("orders")
+        for key in client.zrange(index, 0, -1):
+            client.zadd(index, {key: 1000})
+            client.hset(key, "p", 1000)
+    for decided in (False, True):
+        seen, cursor = [], ""
+        while page := list(islice(history.scan_parked(decided=decided, after=cursor, page_size=5), 5)):
+            seen, cursor = seen + ids(page), page[-1].cursor
+            decide_all(history, ids(page))
+        assert sorted(seen) == sorted(IDS)
+
+
+def test_page_size_must_be_positive():
+    with MemoryHistory() as history, pytest.raises(ConfigurationError, match="page_size=0"):
+        history.scan_parked(page_size=0)
+
+
+def test_work_on_sqlite_does_not_grow_with_the_backlog(tmp_path, monkeypatch):
+    monkeypatch.setattr(parked, "EXACT_COUNT", 100)
+    steps = []
+
+    def work(history):
+        steps.clear()
+        assert ids(history.find_parked("7")) == ["7"]
+        assert len(list(islice(history.scan_parked(page_size=10), 10))) == 10
+        assert ids(history.decided("orders")) == ["last"]
+        return history.count_parked(), len(steps)
+
+    def reading():
+        with history._reading() as driver:
+            driver.raw.set_progress_handler(lambda: steps.append(1), 50)
+            yield driver
+
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        history._parked_index._reading = contextmanager(reading)
+        park_all(history, [*map(str, range(100)), "last"])
+        decide_all(history, ["last"])
+        few, few_steps = work(history)
+        park_all(history, map(str, range(100, 1000)))
+        many, many_steps = work(history)
+    assert (few.messages, few.exact, many.exact) == (100, True, False)
+    assert many.messages == pytest.approx(1000, rel=0.1)
+    assert 0 < many_steps < 1.5 * few_steps
+
+
+def test_batch_in_a_sqlite_file_of_an_older_release_keeps_its_order(tmp_path):
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
+        history._parking_clock.next = lambda now: 1000.5
+        park_all(history)
+    with closing(sqlite3.connect(tmp_path / "history.db")) as connection:
+        connection.execute(f"DROP INDEX {PARKED_INDEX}")
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history:
+        assert ids(history.in_doubt()) == IDS
+
+
+@pytest.mark.parametrize(
+    ("create", "small_table", "is_added", "warnings"), [(True, 50, True, 0), (True, 5, False, 1), (False, 50, False, 0)]
+)
+def test_older_table_gets_the_index_only_if_it_is_small(tmp_path, monkeypatch, events, create, small_table, is_added, warnings):
+    monkeypatch.setattr(parked, "SMALL_TABLE", small_table)
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        park_all(history)
+        drop_index(history)
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), create=create) as history:
+        assert ids(history.scan_parked(page_size=5)) == IDS
+        assert has_index(history) is is_added
+    assert sum(event.name == "history_index_missing" for event in events) == warnings
+
+
+class TestWithoutTheIndex(ListingChecks):
+    @pytest.fixture
+    def history(self, tmp_path):
+        with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+            drop_index(history)
+            yield history
+
+
+class TestHistoryWithoutTheCalls(ListingChecks):
+    @pytest.fixture
+    def history(self):
+        class ReleasedHistory(MemoryHistory):
+            scan_parked = DocumentHistory.scan_parked
+            count_parked = DocumentHistory.count_parked
+            find_parked = DocumentHistory.find_parked
+
+        with ReleasedHistory() as history:
+            yield history
