@@ -26,6 +26,7 @@ import bench_frameworks
 import bench_inbox
 import bench_jvm
 import bench_outbox
+import bench_parked
 import bench_selector
 import bench_sends
 import bench_sql
@@ -55,6 +56,7 @@ MODULES = (
     bench_frameworks,
     bench_inbox,
     bench_console,
+    bench_parked,
     bench_amqp,
     bench_artemis,
     bench_aio,

@@ -34,6 +34,22 @@ def test_in_doubt_decision_is_applied_and_attributed_to_the_signed_in_user(shop:
     assert shop.act("new", second)["text"].startswith("Nothing was done. 1 refused: it was already handled")
 
 
+def test_many_parked_messages_are_paged_and_found_by_their_full_id(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"PAGE_SIZE": 2, "FIRST_KEYS": 3, "MAX_SEARCH_DEPTH": 3}.items():
+        monkeypatch.setattr(f"jmsclient.operations.console.messages.{name}", value)
+    for number in range(5):
+        shop.history.park("book", f"doubt-{number}", source="uuid", token="t", envelope=b"", reason="abandoned")
+    first = shop.get("in-doubt")
+    assert (first["total"], first["exact"], len(first["items"]), len(first["keys"])) == (5, True, 2, 3)
+    assert [row["id"] for row in shop.get("in-doubt", after=3)["items"]] == ["doubt-3", "doubt-4"]
+    assert shop.get("in-doubt", after=10**30)["items"] == []
+    assert len(shop.get("in-doubt", keys="all")["keys"]) == 5
+    found = shop.get("find", q="doubt-")
+    assert found["total"] == 3
+    assert any(gap.startswith("Only the oldest 3 In Doubt messages") for gap in found["gaps"])
+    assert [(row["id"], row["state"]) for row in shop.get("find", q="doubt-4")["items"]] == [("doubt-4", "in_doubt")]
+
+
 def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: Shop) -> None:
     onward = shop.park_unconfirmed_send("order-1")
     shop.make_in_doubt("order-2")
