@@ -229,6 +229,17 @@ def test_send_follows_savepoints_and_flush_empties_the_outbox():
     assert count_waiting() == 0
 
 
+def test_migration_adds_the_parked_index_to_older_tables():
+    call_command("migrate", "jmsclient", "0003", verbosity=0)
+    if connection.vendor == "mysql":
+        execute("ALTER TABLE jmsclient_entries DROP INDEX jmsclient_entries_parked, ADD INDEX jmsclient_entries_leases (state)")
+    else:
+        execute("DROP INDEX jmsclient_entries_parked")
+    call_command("migrate", "jmsclient", verbosity=0)
+    with connection.cursor() as cursor:
+        assert "jmsclient_entries_parked" in connection.introspection.get_constraints(cursor, "jmsclient_entries")
+
+
 def test_missing_tables_error_suggests_migrate(capsys):
     call_command("makemigrations", check=True)
     execute("DROP TABLE jmsclient_outbox")

@@ -28,6 +28,9 @@ RELEASED = {
     (1, "mysql"): "e3c7a0cc55553d1e",
     (1, "postgresql"): "d9744b4af08f9ffe",
     (1, "sqlite"): "4a67eebb91f001bc",
+    (2, "mysql"): "049107910823d388",
+    (2, "postgresql"): "4c02e2501b037933",
+    (2, "sqlite"): "4537e693ab44213b",
 }
 COLUMNS = "SELECT table_name, column_name, data_type, is_nullable, column_default FROM information_schema.columns"
 CATALOGS = {
@@ -62,9 +65,9 @@ def engine(request, tmp_path):
             admin.execute(f"DROP SCHEMA {schema} CASCADE")
 
 
-def migrate(engine, operation):
+def migrate(engine, operation, version=LATEST_VERSION):
     with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
-        operation(version=LATEST_VERSION)
+        operation(version=version)
 
 
 def execute(engine, *commands):
@@ -128,8 +131,8 @@ def test_migration_creates_and_drops_all_tables(engine):
     assert sa.inspect(engine).get_table_names() == []
 
 
-def test_migration_upgrades_a_workers_tables_and_keeps_their_rows(engine):
-    start_worker(engine)
+def test_migration_upgrades_older_tables_and_keeps_their_rows(engine):
+    migrate(engine, create_tables, 1)
     send(engine)
     execute(engine, "DROP TABLE jmsclient_notices")
     if engine.name != "mysql":
@@ -137,7 +140,7 @@ def test_migration_upgrades_a_workers_tables_and_keeps_their_rows(engine):
     migrate(engine, create_tables)
     assert start_worker(engine, create=False) == 1
     with engine.connect() as connection:
-        assert not sql_tables.missing(connection, ["jmsclient_outbox_keys"])
+        assert not sql_tables.missing(connection, ["jmsclient_outbox_keys", "jmsclient_entries_parked"])
 
 
 @pytest.mark.real
@@ -180,7 +183,9 @@ def test_latest_version_equals_the_tables_that_a_worker_creates(engine):
     migrate(engine, create_tables)
     assert definitions(engine) == expected
     migrate(engine, drop_tables)
-    migrate(engine, create_tables)
+    for version in range(1, LATEST_VERSION + 1):
+        assert definitions(engine) != expected
+        migrate(engine, create_tables, version)
     assert definitions(engine) == expected
     assert (LATEST_VERSION, engine.name) in RELEASED
 

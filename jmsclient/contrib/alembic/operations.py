@@ -13,7 +13,7 @@ from alembic import op
 
 from jmsclient.errors import ConfigurationError
 
-LATEST_VERSION = 1
+LATEST_VERSION = 2
 _DATABASES = {"postgresql": "postgresql", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
 
@@ -21,7 +21,7 @@ def create_tables(*, version: int) -> None:
     """Create the history and outbox tables, or upgrade them to a version. Existing tables keep their rows.
 
     Args:
-        version: The version of the tables, as a literal number. Its statements are the same in every release.
+        version: A literal number: 1 for the tables of release 0.2, or 2 for those of 0.3. Its statements never change.
 
     Raises:
         ConfigurationError: This release does not have the version, or the database is unsupported.
@@ -34,7 +34,7 @@ def drop_tables(*, version: int) -> None:
     """Drop the history and outbox tables, with all entries, parked messages and unsent messages in them.
 
     Args:
-        version: The version that the migration's `upgrade` creates.
+        version: The version that the migration's `upgrade` creates. A migration that only upgrades the tables needs no downgrade.
 
     Raises:
         ConfigurationError: As for `create_tables`.

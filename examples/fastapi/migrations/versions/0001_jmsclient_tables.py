@@ -7,8 +7,8 @@ down_revision = None
 
 
 def upgrade() -> None:
-    create_tables(version=1)
+    create_tables(version=2)
 
 
 def downgrade() -> None:
-    drop_tables(version=1)
+    drop_tables(version=2)
