@@ -399,3 +399,12 @@ def test_run_warns_of_each_value_that_the_code_overrides(jmsclient: CommandLine)
     running.wait_for("runs")
     warnings = re.findall(r"\w+ is ignored.*", running.text())
     assert warnings == [f"JMSCLIENT_URL is ignored, because the module sets url to {STORE}"]
+
+
+def test_run_accepts_the_history_setting_beside_a_history_that_has_no_url(jmsclient: CommandLine) -> None:
+    """The other commands need the setting to find that history."""
+    app = SLOW_APP.format(seconds=0, concurrency=1).replace('"sqlite:history.db"', 'SqlHistory(lambda: sqlite3.connect("app.db"))')
+    jmsclient.write("app.py", f"import sqlite3\nfrom jmsclient.history import SqlHistory\n{app}")
+    running = jmsclient.start("run", "app:worker", JMSCLIENT_HISTORY="sqlite:app.db")
+    running.wait_for("runs")
+    assert "is ignored" not in running.text()

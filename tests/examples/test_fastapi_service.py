@@ -1,17 +1,21 @@
 """Follows docs/howto/fastapi.md in a new environment, which has only the wheel and the packages that the example names."""
 
+import gzip
 import json
 import shutil
 import socket
 import subprocess
 import sys
+import threading
 import venv
 from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from uuid import uuid4
 
 import psycopg
 import pytest
 
+import jmsclient
 from tests.support.cli import environment
 from tests.support.example_projects import EXAMPLES, ROOT
 from tests.support.history import postgresql, postgresql_url  # noqa: F401
@@ -59,6 +63,23 @@ class Project:
         return (self.folder / "log.txt").read_text()
 
 
+class SentryServer(HTTPServer):
+    """Collects the error events that Sentry's client posts."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            envelope = gzip.decompress(self.rfile.read(int(self.headers["Content-Length"])))
+            self.server.errors += [item for item in map(json.loads, envelope.splitlines()) if "exception" in item]
+            self.send_response(200)
+            self.end_headers()
+
+    def __init__(self, stack):
+        super().__init__(("127.0.0.1", 0), self.Handler)
+        self.errors, self.dsn = [], f"http://key@127.0.0.1:{self.server_port}/1"
+        threading.Thread(target=stack.enter_context(self).serve_forever).start()
+        stack.callback(self.shutdown)
+
+
 def new_database(server_url, stack):
     """Create a database, and return its URL for asyncpg."""
     name = f"billing_{uuid4().hex}"
@@ -72,16 +93,17 @@ def test_installed_service_runs_on_rabbitmq_and_postgresql(rabbitmq4_url, postgr
     import httpx2
 
     with ExitStack() as stack:
-        database_url = new_database(postgresql_url, stack)
+        database_url, sentry, queue = new_database(postgresql_url, stack), SentryServer(stack), f"orders-{uuid4().hex}"
         project = Project(
             tmp_path,
             DATABASE_URL=database_url,
             TEST_DATABASE_URL=new_database(postgresql_url, stack),
-            SENTRY_DSN="",
+            SENTRY_DSN=sentry.dsn,
             JMSCLIENT_URL=rabbitmq4_url,
             JMSCLIENT_HISTORY=database_url,
             JMSCLIENT_METRICS_TOKENS=f"prometheus:{TOKEN}",
-            JMSCLIENT_DESTINATIONS__ORDERS__NAME=f"orders-{uuid4().hex}",
+            JMSCLIENT_DESTINATIONS__ORDERS__NAME=queue,
+            JMSCLIENT_TRIGGERS__ORDERS__ERROR_DESTINATION=f"{queue}.failed",
         )
         assert not list(tmp_path.glob("venv/lib/*/site-packages/psycopg*"))
         project.run("alembic", "upgrade", "head")
@@ -94,9 +116,15 @@ def test_installed_service_runs_on_rabbitmq_and_postgresql(rabbitmq4_url, postgr
         assert client.post("/orders", json={"id": 17, "cents": 950}).status_code == 202
         wait_until(lambda: client.get("/orders/17/invoices").json() == [{"cents": 950, "due": False}], message=project.log)
         assert 'trigger="' in client.get("/health/metrics", headers={"Authorization": f"Bearer {TOKEN}"}).text
+        assert [line for line in project.log().splitlines() if not line.startswith("INFO:")] == []
+
+        with jmsclient.connect(rabbitmq4_url) as broker:
+            broker.create_session().create_producer(queue).send({"id": 18, "cents": 2**40})  # too large for its column
+        wait_until(lambda: sentry.errors, message=project.log)
+        assert "orders" in sentry.errors[0]["tags"]["jmsclient.trigger"]
         process.terminate()
         process.wait(2 * TIMEOUT)
-        assert [line for line in project.log().splitlines() if not line.startswith("INFO:")] == []
+        assert "Application shutdown complete" in project.log()
 
         assert "No new upgrade operations" in project.run("alembic", "check")
         backlog = project.run("jmsclient", "outbox", "stats", "--format", "json").splitlines()
