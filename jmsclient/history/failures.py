@@ -63,6 +63,7 @@ _MYSQL_ERRORS = {
     "MYSQL_ROLLBACK": (1020, 1205, 1213, 1053, 1317, 1927, 4031),  # a lock conflict, a shutdown, KILL or wait_timeout
 }
 _MYSQL_SQLSTATES = {number: code for code, numbers in _MYSQL_ERRORS.items() for number in numbers}
+_SQLITE_SQLSTATES = {"no such table": "42P01", "no such savepoint": "3B001"}  # SQLite has one number for most errors
 # These errors are matched by text, because psycopg has no SQLSTATE for a failed connection attempt. The last two patterns are the
 # timeouts of psycopg's and SQLAlchemy's pools.
 _CONNECTIONS_EXHAUSTED_PATTERN = re.compile(
@@ -95,6 +96,24 @@ def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
     if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA_ERROR_PREFIXES) and _WRAPAROUND_TEXT not in str(error)):
         return HistoryDataError(text)
     return HistorySetupError(text) if _matches(error, _SETUP_ERROR_PREFIXES) else HistoryUnavailableError(text)
+
+
+def connect_error(error: Exception) -> HistoryUnavailableError:
+    """Return the history error for a failed connection attempt.
+
+    Drivers quote a connection string that they cannot parse. If the text may contain such a string, both the text and the cause are
+    omitted.
+    """
+    text = str(driver_error(error))
+    is_parse_error = type(error).__name__ == "ProgrammingError" and sqlstate(driver_error(error)) is None
+    quotes_input = is_parse_error or any(mark in text for mark in ("=", "@", "://"))
+    quotes_input = quotes_input and mysql_error_number(driver_error(error)) is None  # MySQL's errors name user@host
+    if quotes_input:
+        text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
+    error_class = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
+    failure = error_class(f"cannot connect to the history's database: {text}")
+    failure.__cause__ = None if quotes_input else error
+    return failure
 
 
 def is_write_outage(error: BaseException) -> bool:
@@ -131,9 +150,11 @@ def driver_error(error: BaseException) -> BaseException:
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return the SQLSTATE code of a PostgreSQL error, or the equivalent code for a MySQL error, or None."""
+    """Return the SQLSTATE code of a PostgreSQL error, or the equivalent code for a MySQL or SQLite error, or None."""
     if (number := mysql_error_number(error)) is not None:
         return _MYSQL_SQLSTATES.get(number)
+    if hasattr(error, "sqlite_errorname"):
+        return _SQLITE_SQLSTATES.get(str(error).partition(":")[0])
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from jmsclient.history.redis.store import RedisHistory
-from jmsclient.history.sql.drivers import database_of, run
+from jmsclient.history.sql.drivers import driver_of, run
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.testing.history_conformance.outbox_checks import QUEUE, complete, drain
 
@@ -14,7 +14,7 @@ def remove_index(history):
         assert client.delete(*client.keys(f"*{history.namespace}*:index:*")) == 1
     elif isinstance(store := history.outbox, SqlOutbox):
         with store._writing() as connection:
-            if database_of(connection) != "mysql":  # its table has always had the index
+            if driver_of(connection).database != "mysql":  # its table has always had the index
                 run(connection, "DROP INDEX jmsclient_outbox_keys")
         store._seen_key_index = False
 

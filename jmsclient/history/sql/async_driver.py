@@ -18,27 +18,31 @@ from functools import partial
 from threading import get_ident
 from typing import Any, NoReturn, TypeVar, cast
 
-from sqlalchemy import Connection
-from sqlalchemy.exc import ResourceClosedError, SQLAlchemyError
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
-from sqlalchemy.util import await_only, greenlet_spawn
+from sqlalchemy import Connection, util
+from sqlalchemy.exc import PendingRollbackError, ResourceClosedError, SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import IllegalStateError
-from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT, Driver
+from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT, Driver, require
 from jmsclient.history.sql.watchdog import TICK
 
 T = TypeVar("T")
 LATE_STATEMENT_POLL_INTERVAL = 0.005
 _SERVER_CALLS = frozenset(("execute", "executemany", "fetchone", "fetchmany", "fetchall", "commit", "rollback"))
 _greenlet_thread: ContextVar[int | None] = ContextVar("jmsclient_greenlet_thread", default=None)
+_run_sync = AsyncSession().run_sync  # the session itself is never used
+
+require("SQLAlchemy", "await_only", hasattr(util, "await_only"))
+await_only = util.await_only
+"""Suspends the code in `run_on_loop` until an awaitable is done."""
 
 
 async def run_on_loop(function: Callable[[], T]) -> T:
     """Run the history's blocking code in the current task."""
     token = _greenlet_thread.set(get_ident())
     try:
-        return await greenlet_spawn(function)
+        return await _run_sync(lambda _: function())
     finally:
         with suppress(ValueError):  # the task's loop was closed, and the garbage collector has another context
             _greenlet_thread.reset(token)
@@ -73,6 +77,7 @@ class AsyncDriver(Driver):
     The history's code gets this object in place of a connection, and a handler gets `handler_connection`.
     """
 
+    refusals = (PendingRollbackError, ResourceClosedError)
     sees_all_waits = False  # a handler can take the driver's connection out of SQLAlchemy's
 
     def __init__(self, engine: AsyncEngine, pooled: Any) -> None:
@@ -90,10 +95,6 @@ class AsyncDriver(Driver):
     @abstractmethod
     def abort(raw: Any) -> None:
         """Make every call on a driver connection fail, without waiting for the server. Call this on its loop."""
-
-    @abstractmethod
-    def leave_autocommit(self) -> None:
-        """Make the connection use transactions, even if the engine is set to autocommit."""
 
     def commit(self) -> None:
         # SQLAlchemy has forgotten the transaction if a late task of the handler has tried to end it.

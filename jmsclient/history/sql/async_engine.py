@@ -11,17 +11,16 @@ import math
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from sqlalchemy.ext.asyncio import AsyncEngine
-from sqlalchemy.util import await_only
 
 from jmsclient.concurrency.event_loops import PrivateLoop
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
-from jmsclient.history.sql.async_driver import AsyncDriver, call_on, current_loop, run_on_loop
+from jmsclient.history.sql.async_driver import AsyncDriver, await_only, call_on, current_loop, run_on_loop
 from jmsclient.history.sql.databases import ASYNC_DRIVERS, load
 from jmsclient.history.sql.loop_pool import LoopPool
-from jmsclient.history.sql.sources import IDLE_TIMEOUT, SqlSource
+from jmsclient.history.sql.sources import IDLE_TIMEOUT, SqlSource, inherited
 from jmsclient.history.sql.watchdog import Watchdog
 
 T = TypeVar("T")
@@ -38,15 +37,18 @@ class AsyncEngineSource(SqlSource):
         if engine.driver not in ASYNC_DRIVERS:
             *names, last = ASYNC_DRIVERS
             raise ConfigurationError(f"SqlHistory: an AsyncEngine must use {', '.join(names)} or {last}, not {engine.driver}")
+        self._pools: dict[asyncio.AbstractEventLoop, LoopPool] = {}
         super().__init__(watchdog, limit)
-        self.direct_commits = True
         self.run_on_loop = run_on_loop
         self._engine = engine
         self._driver: type[AsyncDriver] = load(ASYNC_DRIVERS[engine.driver])
-        self._lock = threading.Lock()  # guards the next three fields, and is never held during a wait for the database
+
+    def disown(self) -> None:
+        super().disown()
+        inherited.extend(self._pools.values())
+        self._lock = threading.Lock()  # guards the loop and the pools, and is never held during a wait for the database
         self._own_loop: PrivateLoop | None = None
-        self._pools: dict[asyncio.AbstractEventLoop, LoopPool] = {}
-        self._closed = False
+        self._pools = {}
 
     def call(self, function: Callable[[], T]) -> T:
         try:
@@ -72,14 +74,8 @@ class AsyncEngineSource(SqlSource):
             self._own_loop.stop(self._time_limit)
         super().close()
 
-    def _reset_after_fork(self) -> None:
-        super()._reset_after_fork()
-        self._inherited = self._pools  # keeps the parent's connections from being closed by the garbage collector
-        self._lock, self._own_loop, self._pools = threading.Lock(), None, {}
-
     def _pool_of(self, loop: asyncio.AbstractEventLoop | None) -> LoopPool:
         """Return the pool for a handler's loop, or with None the pool for the history's own transactions."""
-        self._check_process()
         with self._lock:
             if self._closed:
                 raise HistoryUnavailableError("the SQL history is closed")
@@ -91,45 +87,27 @@ class AsyncEngineSource(SqlSource):
                 # Keep these connections, so that waiting handlers cannot take their place on a server at its limit.
                 loop, idle_timeout = self._own_loop.loop, math.inf
             if loop not in self._pools:
-                self._forget_closed_loops()
+                self._pools = {other: pool for other, pool in self._pools.items() if not other.is_closed()}
                 self._pools[loop] = LoopPool(self._engine, self._driver, loop, self._time_limit, idle_timeout)
             return self._pools[loop]
 
-    def _forget_closed_loops(self) -> None:
-        self._pools = {loop: pool for loop, pool in self._pools.items() if not loop.is_closed()}
-
-    def _take(self, *, keep_spare: bool) -> None:
-        return None
-
-    def _open_in_time(self, *, for_handler: bool) -> AsyncDriver:
-        return self._open(current_loop() if for_handler else None)
-
-    def _open(self, loop: asyncio.AbstractEventLoop | None = None) -> AsyncDriver:
-        pool = self._pool_of(loop)
+    def _take(self, *, for_handler: bool, has_waited: bool) -> AsyncDriver:
+        pool = self._pool_of(current_loop() if for_handler else None)
         try:
             return call_on(pool.loop, lambda: await_only(pool.connect()))
         except OSError as error:
             raise HistoryUnavailableError(f"cannot connect to the history's database: {error}") from error
 
-    def _begin(self, driver: Any, wait: float | None, writes: bool, flush: bool) -> None:
-        def begin() -> None:
-            driver.leave_autocommit()
-            driver.connection.begin()
+    def _begin(self, driver: AsyncDriver) -> None:
+        super()._begin(driver)
+        driver.as_owner(driver.connection.begin)
 
-        driver.as_owner(begin)
-
-    def _release(self, driver: Any) -> None:
-        self._give_back(driver, committed=True, reusable=True)
-
-    def _discard(self, driver: Any, *, reusable: bool) -> None:
-        self._give_back(driver, committed=False, reusable=reusable and not driver.is_lost)
-
-    def _give_back(self, driver: AsyncDriver, *, committed: bool, reusable: bool) -> None:
+    def _release(self, driver: AsyncDriver, *, failed: bool, reusable: bool) -> None:
         def release() -> None:
-            if committed and driver.connection.in_transaction():  # after a direct commit, inform SQLAlchemy and its event listeners
+            if not failed and driver.connection.in_transaction():  # after a direct commit, inform SQLAlchemy and its listeners
                 with suppress(Exception):
                     driver.commit()
-            self._pools[driver.loop].release(driver, reusable=reusable)
+            self._pools[driver.loop].release(driver, reusable=reusable and not (failed and driver.is_lost))
 
         with suppress(OSError), self._watchdog.limit(driver, self._time_limit):
             call_on(driver.loop, release)

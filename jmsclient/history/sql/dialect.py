@@ -6,20 +6,21 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql.databases import DIALECTS, load
 from jmsclient.history.sql.drivers import Driver, Result, driver_of
 from jmsclient.history.sql.marks import ServerMark, ServerState
-from jmsclient.history.sql.monitor import HandlerMonitor
 from jmsclient.history.sql.rows import Key, RowWriter
 from jmsclient.history.sql.statements import CREATE_PARKED_INDEX, KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
 
 D = TypeVar("D", bound=Driver)
 Write = tuple[str, Sequence[Any]]
 """A statement and its values."""
+Activity = Literal["running", "blocked", "idle", "ended"]
+"""What a server is doing for a transaction. It is "blocked" if its statement may be waiting for a lock."""
 
 _LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
     DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
@@ -52,8 +53,6 @@ class Dialect(ABC, Generic[D]):
     """Whether tables can be created in the middle of a transaction without committing it."""
     has_predicate_locks = False
     """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
-    monitor: type[HandlerMonitor] | None = None
-    """The monitor of a handler's transaction, or None if there is no server to wait for."""
     writer: RowWriter = WRITER
     post_notice: str = POST_NOTICE
     position_in_envelope = "instr(envelope, ?)"
@@ -135,6 +134,10 @@ class Dialect(ABC, Generic[D]):
         """Return the statement that undoes the ended transaction's changes to the session, or None if there were none."""
         return None
 
+    def activity(self, driver: D, label: str, limit: float) -> Activity:
+        """Look up a labelled transaction. It is still "running" if its response may be on the way, which takes up to `limit`."""
+        raise NotImplementedError
+
     def terminate(self, driver: D, labels: list[str]) -> None:
         """End the transactions that have these labels."""
 
@@ -210,7 +213,7 @@ class Dialect(ABC, Generic[D]):
         """Return the server's time, its state and the current mark."""
         raise NotImplementedError
 
-    def lock_marks(self, driver: D) -> None:
+    def lock_failover_marks(self, driver: D) -> None:
         """Wait until no other process is writing a mark."""
         raise NotImplementedError
 

@@ -62,10 +62,12 @@ class Driver(ABC):
     """The text to append to the error about a handler that has ended its transaction."""
     execute_async: Callable[[Any, str, Sequence[Any]], Awaitable[Result]] | None = None
     """Runs a statement on an application's async connection, if the package has those too."""
+    refusals: tuple[type[Exception], ...] = ()
+    """The errors with which the connection refuses statements once it `was_cancelled`."""
     rolls_back_on_outage = False
     """Whether the server may end a transaction by itself when a statement fails with one of the `outages`."""
 
-    may_commit = False
+    may_commit = True
     """Whether the history may send a COMMIT with its own statements. It then sets `is_committed`."""
     is_committed = False
 
@@ -89,11 +91,7 @@ class Driver(ABC):
     def check(self) -> None:
         """Raise ConfigurationError if this version of the driver lacks one of the `private_names`."""
         for name in self.private_names:
-            if not hasattr(self.raw, name):
-                raise ConfigurationError(
-                    f"SqlHistory: this version of {self.package} is unsupported, because its connections have no {name!r}; "
-                    f"upgrade jmsclient, or install an earlier {self.package}"
-                )
+            require(self.package, name, hasattr(self.raw, name))
 
     # -- statements and transactions ----------------------------------------------------------------------------------
 
@@ -117,14 +115,8 @@ class Driver(ABC):
         """Whether the next statement would be committed by itself."""
         return self.autocommit and not self.in_transaction
 
-    def begin(self, *, writes: bool, wait: float | None, configure: Callable[[], bool] | None = None) -> None:  # noqa: B027
-        """Begin a transaction, unless its first statement does. A database without a server takes its lock here.
-
-        Args:
-            writes: Whether to take the write lock.
-            wait: Seconds to wait for the lock. None uses the connection's setting.
-            configure: Called between two transactions. It returns whether it has applied `wait`.
-        """
+    def begin(self, *, writes: bool, wait: float | None, flush: bool) -> None:  # noqa: B027
+        """Begin a transaction, unless its first statement does. A database without a server takes its lock here."""
 
     def commit(self) -> None:
         self.connection.commit()
@@ -134,6 +126,10 @@ class Driver(ABC):
         for target in dict.fromkeys((self.connection, self.raw)):
             with suppress(*self.errors):
                 target.rollback()
+
+    def close(self) -> None:
+        with suppress(*self.errors):
+            self.connection.close()
 
     def _join_transaction(self) -> None:
         """Prepare for a statement that bypasses SQLAlchemy, whose `commit` would otherwise do nothing."""
@@ -178,6 +174,11 @@ class Driver(ABC):
         return bool(getattr(self.connection, "invalidated", False))
 
     @property
+    def is_current(self) -> bool:
+        """Whether a connection that has committed may be used again."""
+        return True
+
+    @property
     def is_streaming(self) -> bool:
         """Whether the connection is in the middle of a stream of rows, so that it cannot run a statement."""
         return False
@@ -204,6 +205,10 @@ class Driver(ABC):
     def handler_connection(self) -> Any:
         """The connection of the `HistoryTransaction`."""
         return self.connection
+
+    def has_label(self, label: str) -> bool:
+        """Return whether other connections can still find the transaction by the label of `Dialect.begin_handler`."""
+        return True
 
     def lend_async(self) -> AbstractContextManager[Any]:
         """Return a context manager for the connection through which an async handler uses a blocking connection's transaction."""
@@ -258,6 +263,13 @@ class Driver(ABC):
         return not (self.has_rolled_back or self.outages)
 
 
+def require(package: str, name: str, is_present: bool) -> None:
+    """Raise ConfigurationError if a library lacks an undocumented name that the history relies on."""
+    if not is_present:
+        advice = f"upgrade jmsclient, or install an earlier {package}"
+        raise ConfigurationError(f"SqlHistory: this version of {package} is unsupported, because it has no {name!r}; {advice}")
+
+
 def shut_down(descriptor: int) -> None:
     """Shut a socket down without closing it, which wakes all who wait for it."""
     with socket.socket(fileno=socket.dup(descriptor)) as duplicate:
@@ -268,7 +280,7 @@ def driver_of(connection: Any) -> Driver:
     """Return the `Driver` for a DB-API or SQLAlchemy connection, or for a `Driver`. Raises ConfigurationError for any other."""
     if Driver in type(connection).__mro__:  # `isinstance` is slow for an abstract class
         return connection  # type: ignore[no-any-return]
-    raw = raw_connection(connection)
+    raw = connection.connection.driver_connection if hasattr(connection, "exec_driver_sql") else connection
     if (driver := driver_class(raw.__class__)) is None:
         raise ConfigurationError(f"an SQL history on {type(raw).__module__}.{type(raw).__name__}: expected {EXPECTED_SOURCE}")
     return driver(connection, raw)
@@ -281,30 +293,9 @@ def driver_class(connection_class: type) -> type[Driver] | None:
     return next((load(DRIVERS[name]) for name in packages if name in DRIVERS), None)
 
 
-def database_of(connection: Any) -> str:
-    """Return the name of a connection's database, such as `postgresql`."""
-    return driver_of(connection).database
-
-
-def raw_connection(connection: Any) -> Any:
-    """Return the driver's connection, unwrapping a SQLAlchemy Connection or a `Driver`."""
-    if Driver in type(connection).__mro__:
-        return connection.raw
-    if hasattr(connection, "exec_driver_sql"):  # a SQLAlchemy Connection
-        return connection.connection.driver_connection
-    return connection
-
-
 def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
     """Run one statement with `?` placeholders in the connection's current transaction, on any supported driver."""
     return driver_of(connection).execute(statement, values)
-
-
-def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
-    """Return the exception classes that the connection can raise. The driver's base error comes first."""
-    if hasattr(connection, "exec_driver_sql"):  # after a disconnect, SQLAlchemy has no driver connection to inspect
-        return (connection.dialect.dbapi.Error, OSError, sys.modules["sqlalchemy.exc"].SQLAlchemyError)
-    return driver_of(connection).errors
 
 
 @contextmanager
@@ -346,4 +337,4 @@ class history_errors:  # noqa: N801  # a class, because a generator-based contex
 
 def is_missing_table(error: BaseException, prefix: str) -> bool:
     """Return whether a driver's error means that a table whose name starts with `prefix` does not exist."""
-    return prefix in str(error) and (sqlstate(error) == "42P01" or "no such table" in str(error))
+    return prefix in str(error) and sqlstate(error) == "42P01"

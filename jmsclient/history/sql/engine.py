@@ -6,14 +6,13 @@ import contextlib
 import sys
 from typing import Any
 
-from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.failures import DatabaseDisconnectedError
+from jmsclient.history.failures import DatabaseDisconnectedError, connect_error
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS
 from jmsclient.history.sql.dialect import dialect_named
 from jmsclient.history.sql.drivers import Driver, driver_of
-from jmsclient.history.sql.sources import SqlSource, connect_error
-from jmsclient.history.sql.watchdog import TICK, Watchdog
+from jmsclient.history.sql.sources import SqlSource
+from jmsclient.history.sql.watchdog import Watchdog
 
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
@@ -29,21 +28,14 @@ class EngineSource(SqlSource):
         super().__init__(watchdog, limit)
         self._engine = engine
         self._has_server = engine.dialect.name not in DIALECTS or dialect_named(engine.dialect.name).has_server
-        self._recently_used_until = 0.0
-        """The time until which the pool counts as recently used. A commit extends it, and a failure resets it."""
         self._attempts: set[object] = set()
 
-    def _take(self, *, keep_spare: bool) -> Driver | None:
-        """Take a connection on this thread if that needs no round trip to a server, which saves two thread switches.
+    def _take(self, *, for_handler: bool, has_waited: bool) -> Driver:
+        driver = self._check_out_in_time() if self._has_server else self._open()
+        driver.may_commit = not for_handler  # the engine's event listeners may want to act before a handler's commit
+        return driver
 
-        No round trip is needed without a server, or for a recently used pool that has an idle connection and does not ping it.
-        """
-        pool = self._engine.pool
-        idle = monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
-        pings = getattr(pool, "_pre_ping", True)  # a private name; without it, every checkout gets a time limit
-        return self._open() if (idle and not pings) or not self._has_server else None
-
-    def _open_in_time(self, *, for_handler: bool) -> Driver | None:
+    def _check_out_in_time(self) -> Driver:
         """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
 
         An attempt that times out although the pool had a free slot is stuck in `connect` or `pool_pre_ping`. It would occupy that
@@ -53,7 +45,7 @@ class EngineSource(SqlSource):
         pool = self._engine.pool
         slots_needed = pool.checkedout() + len(self._attempts) if hasattr(pool, "checkedout") else None
         try:
-            return super()._open_in_time(for_handler=for_handler)
+            return self._open_in_time(self._open)
         except DatabaseDisconnectedError:
             if slots_needed is not None and slots_needed <= max(pool.size(), pool.checkedout()) and self._engine.pool is pool:
                 self._engine.dispose()
@@ -86,30 +78,21 @@ class EngineSource(SqlSource):
         driver.check()
         return driver
 
-    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None:
+    def _begin(self, driver: Driver) -> None:
         # With autocommit, SQLAlchemy would begin no transaction, and locks would be released at once.
         if driver.autocommit:
             driver.connection.info[_WAS_AUTOCOMMIT] = True
             driver.set_autocommit(False)
         driver.connection.begin()
-        driver.begin(writes=writes, wait=wait)
-
-    def _commit(self, driver: Driver) -> None:
-        driver.commit()
-        self._recently_used_until = monotonic() + TICK
 
     def _roll_back(self, driver: Driver, error: BaseException) -> None:
         if not driver.connection.closed:  # if the handler has returned the connection to the engine, another thread may be using it
             super()._roll_back(driver, error)
 
-    def _release(self, driver: Driver) -> None:
+    def _release(self, driver: Driver, *, failed: bool, reusable: bool) -> None:
+        # If the connection was lost, SQLAlchemy's rollback has already invalidated the whole pool.
+        if failed and driver.has_server and (driver.is_closed or not reusable):
+            driver.connection.invalidate()
         with contextlib.suppress(*driver.errors), contextlib.closing(driver.connection) as connection:
             if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
                 driver.set_autocommit(True)
-
-    def _discard(self, driver: Driver, *, reusable: bool) -> None:
-        """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
-        self._recently_used_until = 0.0
-        if driver.has_server and (driver.is_closed or not reusable):
-            driver.connection.invalidate()
-        self._release(driver)

@@ -136,7 +136,7 @@ class FailoverDetector:
     def _update(self, driver: Driver, *, trust: bool) -> tuple[_Observation | None, bool]:
         observation = self._inspect(driver)
         if observation is not None and (trust or not observation.is_stored):
-            dialect_of(driver).lock_marks(driver)
+            dialect_of(driver).lock_failover_marks(driver)
             # Another process may have written the mark while this process waited for the lock.
             observation = self._inspect(driver)
         if observation is None:

@@ -21,7 +21,7 @@ from jmsclient.history.results import HistoryTransaction
 from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, Driver, Transaction, history_errors
-from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
+from jmsclient.history.sql.monitor import HandlerMonitor, label_of
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.watchdog import Watchdog
 
@@ -135,13 +135,18 @@ class HandlerRuns:
         dialect = dialect_of(driver)
         key = self._key(completions[0]) if completions else (self._namespace, "", "", uuid4().hex)
         label = label_of(key) if driver.has_server else ""
-        context = MonitorContext(
-            self.lease_of(completions), self._time_limit, self._watchdog, self._reading, self.end_dead_blockers
-        )
         with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
             snapshot = dialect.begin_handler(driver, label)
-        monitor = dialect.monitor(driver, label, context) if dialect.monitor else None
-        return self._running(driver, completions, snapshot, monitor, caller_commits)
+        monitor = HandlerMonitor(
+            driver=driver,
+            label=label,
+            lease=self.lease_of(completions),
+            limit=self._time_limit,
+            watchdog=self._watchdog,
+            reading=self._reading,
+            unblock=self.end_dead_blockers,
+        )
+        return self._running(driver, completions, snapshot, monitor if driver.has_server else None, caller_commits)
 
     def record_failure(self, driver: Driver, completions: Sequence[Complete], *, is_lost: bool) -> None:
         """Record that a handler's transaction has failed and was rolled back, if its connection allowed that."""
@@ -187,7 +192,7 @@ class HandlerRuns:
         if driver.is_lost:
             return DatabaseDisconnectedError(_outage_text(driver, error))
         if driver.was_cancelled:  # unless the handler has an error of its own, it has only run into the closed connection
-            return IllegalStateError(CANCELLED_TEXT) if _is_refusal(error) or is_ended_transaction(error) else None
+            return IllegalStateError(CANCELLED_TEXT) if isinstance(error, driver.refusals) or is_ended_transaction(error) else None
         outage = driver.outage_in(error) or _rolled_back_by(driver)
         has_ended = may_roll_back and self._has_ended(driver)
         if has_ended and driver.ended_with_commit():
@@ -256,13 +261,8 @@ def _rolled_back_by(driver: Driver) -> BaseException | None:
     return driver.outages[-1] if driver.rolls_back_on_outage and driver.outages else None
 
 
-def _is_refusal(error: BaseException) -> bool:
-    """Return whether SQLAlchemy has refused a statement because its connection is closed."""
-    return type(error).__name__ in ("PendingRollbackError", "ResourceClosedError")
-
-
 def _is_missing_savepoint(error: BaseException) -> bool:
-    return sqlstate(error) in _NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(error)
+    return sqlstate(error) in _NO_SAVEPOINT_SQLSTATES
 
 
 def _ended_error(driver: Driver) -> IllegalStateError:

@@ -16,12 +16,11 @@ from weakref import WeakSet
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncEngine
 from sqlalchemy.pool import Pool
-from sqlalchemy.util import await_only, greenlet_spawn
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
-from jmsclient.history.sql.async_driver import AsyncDriver, call_on, run_on_loop
-from jmsclient.history.sql.sources import connect_error
+from jmsclient.history.failures import ConnectionsExhaustedError, connect_error
+from jmsclient.history.sql.async_driver import AsyncDriver, await_only, call_on, run_on_loop
+from jmsclient.history.sql.sources import connect_timeout
 
 
 class LoopPool:
@@ -69,8 +68,7 @@ class LoopPool:
             if not timeout.expired():
                 raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
             self._replace(pool, failed=True)
-            text = f"cannot connect to the history's database: no connection within {self._time_limit:g} s"
-            raise DatabaseDisconnectedError(text) from None
+            raise connect_timeout(self._time_limit) from None
         finally:
             self._connecting -= 1
         if pool is self._pool:
@@ -141,7 +139,7 @@ class LoopPool:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._time_limit):
-                    await greenlet_spawn(pool.dispose)
+                    await run_on_loop(pool.dispose)
         finally:
             for raw in idle:  # a driver may leave a connection open if it cannot say goodbye
                 self._driver.abort(raw)

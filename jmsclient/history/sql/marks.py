@@ -81,7 +81,7 @@ def parse_mark(number: float, mark_json: str | None) -> ServerMark | None:
 
 
 def write_mark(driver: Driver, mark: ServerMark) -> None:
-    """Store the current mark. The transaction must have called `Dialect.lock_marks` before it read the previous mark."""
+    """Store the current mark. The transaction must call `Dialect.lock_failover_marks` before it reads the previous one."""
     stored = asdict(mark)
     driver.execute(_WRITE, (stored.pop("number"), json.dumps(stored)))
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history.sql.dialect import Activity, dialect_of
 from jmsclient.history.sql.drivers import Driver, Transaction
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 
@@ -24,9 +24,17 @@ UNREACHABLE_TIMEOUT = 60.0
 """The seconds that a handler's statement may remain unanswered while the monitor cannot query the server."""
 
 
-class MonitorContext(NamedTuple):
-    """The values that a history passes to the monitor of a transaction."""
+def label_of(key: Sequence[str]) -> str:
+    """Return the label of a message's transactions, which has 26 characters."""
+    return "jmsclient:" + hashlib.blake2b(ascii(key).encode(), digest_size=8).hexdigest()
 
+
+@dataclass(kw_only=True)
+class HandlerMonitor:
+    """A context manager that disconnects the handler in its block if it waits in vain. Only a slow handler starts a thread."""
+
+    driver: Driver
+    label: str
     lease: float
     limit: float
     """The seconds within which a live server responds."""
@@ -36,57 +44,42 @@ class MonitorContext(NamedTuple):
     unblock: Callable[[], None]
     """Ends the transactions of dead workers that the handler may be waiting for."""
 
-
-def label_of(key: Sequence[str]) -> str:
-    """Return the label of a message's transactions, which has 26 characters."""
-    return "jmsclient:" + hashlib.blake2b(ascii(key).encode(), digest_size=8).hexdigest()
-
-
-class HandlerMonitor(ABC):
-    """A context manager that disconnects the handler in its block if it waits in vain. Only a slow handler starts a thread."""
-
-    def __init__(self, driver: Driver, label: str, context: MonitorContext) -> None:
-        self._driver = driver
-        self._label = label
-        self._context = context
+    def __enter__(self) -> None:
         self._lock = threading.Lock()  # held only while disconnecting, so that this never happens after the handler has returned
         self._watching = True
-
-    def __enter__(self) -> None:
-        self._timer = self._context.watchdog.after(self._context.limit, self._start)
+        self._timer = self.watchdog.after(self.limit, self._start)
 
     def __exit__(self, *_: object) -> None:
-        self._context.watchdog.cancel(self._timer)
+        self.watchdog.cancel(self._timer)
         with self._lock:
             self._watching = False
 
-    @abstractmethod
-    def _is_running(self) -> bool:
-        """Return whether the server is running the handler's statement, or has answered it only just now."""
-
-    def _has_ended(self) -> bool:
-        """Return whether the server has certainly ended the handler's session."""
-        return False
-
     def _start(self) -> None:
-        with suppress(RuntimeError):  # the interpreter is exiting
-            threading.Thread(target=self._run, name="jmsclient-history-monitor", daemon=True).start()
+        threading.Thread(target=self._run, name="jmsclient-history-monitor", daemon=True).start()
+
+    def _activity(self) -> Activity:
+        if not self.driver.has_label(self.label):
+            return "running"
+        with self.reading() as other:
+            activity = dialect_of(other).activity(other, self.label, self.limit)
+        if activity == "blocked":
+            self.unblock()
+        return activity
 
     def _run(self) -> None:
-        driver, context = self._driver, self._context
         checked_at, session_checked_at = 0.0, monotonic()
         while self._watching:
-            now, waiting_since, alive = monotonic(), driver.waiting_since, True
-            if waiting_since is not None and now >= (last_alive_at := max(waiting_since, checked_at)) + context.limit:
+            now, waiting_since, alive = monotonic(), self.driver.waiting_since, True
+            if waiting_since is not None and now >= (last_alive_at := max(waiting_since, checked_at)) + self.limit:
                 try:
-                    alive, checked_at = self._is_running() or driver.has_unread_data(), now
+                    alive, checked_at = self._activity() in ("running", "blocked") or self.driver.has_unread_data(), now
                 except HistoryUnavailableError:
-                    alive = now < last_alive_at + max(context.lease, UNREACHABLE_TIMEOUT)
-            elif not driver.sees_all_waits and now >= session_checked_at + context.lease:
+                    alive = now < last_alive_at + max(self.lease, UNREACHABLE_TIMEOUT)
+            elif not self.driver.sees_all_waits and now >= session_checked_at + self.lease:
                 session_checked_at = now
                 with suppress(HistoryUnavailableError):
-                    alive = not self._has_ended()
+                    alive = self._activity() != "ended"
             with self._lock:
-                if not alive and self._watching and driver.waiting_since == waiting_since:
-                    driver.disconnect()
+                if not alive and self._watching and self.driver.waiting_since == waiting_since:
+                    self.driver.disconnect()
             time.sleep(TICK)

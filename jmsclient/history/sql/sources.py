@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import contextvars
 import math
-import os
 import random
+import sys
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
@@ -18,42 +18,18 @@ from typing import Any, TypeVar
 from jmsclient.concurrency.thread_pool import ThreadPool
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.contract import TransactionStyle
-from jmsclient.history.failures import (
-    ConnectionsExhaustedError,
-    DatabaseDisconnectedError,
-    causes,
-    driver_error,
-    is_exhausted,
-    is_write_outage,
-    mysql_error_number,
-    sqlstate,
-)
+from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError, causes, connect_error, is_write_outage
+from jmsclient.history.sql.databases import DRIVERS, load
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, driver_of, history_errors
-from jmsclient.history.sql.sqlite.pool import SqlitePool, opens_sqlite
 from jmsclient.history.sql.watchdog import TICK, Watchdog
+from jmsclient.system.fork import disown_after_fork
 
 T = TypeVar("T")
 IDLE_TIMEOUT = 5.0
 """The seconds after which an unused connection to a server is closed, long before a firewall would drop it."""
-
-
-def connect_error(error: Exception) -> HistoryUnavailableError:
-    """Return the history error for a failed connection attempt.
-
-    Drivers quote a connection string that they cannot parse. If the text may contain such a string, both the text and the cause are
-    omitted.
-    """
-    text = str(driver_error(error))
-    is_parse_error = type(error).__name__ == "ProgrammingError" and sqlstate(driver_error(error)) is None
-    quotes_input = is_parse_error or any(mark in text for mark in ("=", "@", "://"))
-    quotes_input = quotes_input and mysql_error_number(driver_error(error)) is None  # MySQL's errors name user@host
-    if quotes_input:
-        text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
-    error_class = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
-    failure = error_class(f"cannot connect to the history's database: {text}")
-    failure.__cause__ = None if quotes_input else error
-    return failure
+inherited: list[object] = []
+"""The connections that were inherited through a fork. The garbage collector would close them for the parent too."""
 
 
 def reset_session(connection: Any, watchdog: Watchdog, limit: float) -> bool:
@@ -80,16 +56,21 @@ class SqlSource(ABC):
     """The kinds of handler that can use the connections."""
     run_on_loop: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]] | None = None
     """See `DocumentHistory.run_on_loop`."""
+    direct_commits = True
+    """Whether the history may send a COMMIT with its own statements."""
 
     def __init__(self, watchdog: Watchdog, limit: float) -> None:
         self._watchdog = watchdog
         self._time_limit = limit
-        self._process = os.getpid()
-        self._connect_threads = _connector_pool()
+        self._closed = False
+        self.disown()
+
+    def disown(self) -> None:
+        """Start without connections and threads. This is also called in a forked child."""
+        # The pool is unlimited, so that a hanging attempt does not delay the next.
+        self._connect_threads = ThreadPool("jmsclient-history-connect", math.inf)
         self._handler_connections: set[Driver] = set()
-        """The connections that handlers are using."""
-        self.direct_commits = False
-        """Whether the history may send a COMMIT with its own statements, because no framework has to see the commit."""
+        disown_after_fork(self)
 
     @contextmanager
     def transaction(
@@ -105,29 +86,28 @@ class SqlSource(ABC):
             flush: If false, SQLite may commit without waiting for the disk.
         """
         driver = self._connect(for_handler=limit is None)
-        driver.may_commit = self.direct_commits
+        driver.may_commit &= self.direct_commits
         try:
             with self._watchdog.limit(driver, limit or self._time_limit), history_errors(driver):
-                self._begin(driver, wait, writes, flush)
+                self._begin(driver)
+                driver.begin(writes=writes, wait=wait, flush=flush)
                 if limit is not None:
                     yield driver
                     if not driver.is_committed:
-                        self._commit(driver)
+                        driver.commit()
             if limit is None:
                 self._handler_connections.add(driver)
                 yield driver
                 if not driver.is_committed:
                     with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
-                        self._commit(driver)
+                        driver.commit()
         except BaseException as error:
             self._roll_back(driver, error)
             raise
         finally:
             self._handler_connections.discard(driver)
-        if reset_session(driver, self._watchdog, self._time_limit):
-            self._release(driver)
-        else:
-            self._discard(driver, reusable=False)
+        is_reset = reset_session(driver, self._watchdog, self._time_limit)
+        self._release(driver, failed=not is_reset, reusable=is_reset)
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function that runs one of the history's own transactions, on the thread where its statements are cheapest.
@@ -146,42 +126,29 @@ class SqlSource(ABC):
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
+        self._closed = True
         self._connect_threads.shutdown(TICK)
 
     def _connect(self, *, for_handler: bool) -> Driver:
-        """Return a connection. If the server has no free connection, wait within the time limit.
-
-        A call for a handler leaves one idle connection in the pool. Without that connection, the history could not renew the
-        handlers' leases while the server has no free connection.
-        """
-        self._check_process()
+        """Return a connection. If the server has no free connection, wait within the time limit."""
         waited = 0.0
-        while (driver := self._take(keep_spare=for_handler and bool(self._handler_connections or not waited))) is None:
+        while True:
             try:
-                if (driver := self._open_in_time(for_handler=for_handler)) is not None:
-                    break
+                return self._take(for_handler=for_handler, has_waited=waited > 0)
             except ConnectionsExhaustedError:
                 if waited >= self._time_limit / 2:
                     raise
                 self.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  # jitter
                 waited += pause
-        return driver
 
-    def _check_process(self) -> None:
-        if self._process != os.getpid():
-            self._reset_after_fork()
-
-    def _reset_after_fork(self) -> None:
-        self._process, self._connect_threads = os.getpid(), _connector_pool()
-
-    def _open_in_time(self, *, for_handler: bool) -> Driver | None:
-        """Run `_open` on another thread with a timeout, because the application's function or engine cannot be interrupted."""
-        attempt: futures.Future[Driver | None] = futures.Future()
+    def _open_in_time(self, open_: Callable[[], T]) -> T:
+        """Open a connection on another thread with a timeout, because the application's code cannot be interrupted."""
+        attempt: futures.Future[T] = futures.Future()
         context = contextvars.copy_context()
 
         def connect() -> None:
             try:
-                attempt.set_result(context.run(self._open))
+                attempt.set_result(context.run(open_))
             except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
                 attempt.set_exception(error)
 
@@ -191,16 +158,16 @@ class SqlSource(ABC):
         except BaseException as error:
             attempt.add_done_callback(self._release_late)
             if isinstance(error, TimeoutError):
-                text = f"cannot connect to the history's database: no connection within {self._time_limit:g} s"
-                raise DatabaseDisconnectedError(text) from None
+                raise connect_timeout(self._time_limit) from None
             raise
 
-    def _release_late(self, attempt: futures.Future[Driver | None]) -> None:
+    def _release_late(self, attempt: futures.Future[Any]) -> None:
         if attempt.exception() is None and (driver := attempt.result()) is not None:
-            self._release(driver)
+            self._release(driver, failed=False, reusable=True)
 
-    def _commit(self, driver: Driver) -> None:
-        driver.commit()
+    def _begin(self, driver: Any) -> None:
+        if driver.has_server and driver.autocommit:
+            driver.set_autocommit(False)
 
     def _roll_back(self, driver: Driver, error: BaseException) -> None:
         # A rollback would block forever if the handler has left a stream of rows unfinished.
@@ -212,79 +179,69 @@ class SqlSource(ABC):
                 reusable = reset_session(driver, self._watchdog, self._time_limit)
         finally:
             # After a write outage, a new connection may reach the new primary.
-            self._discard(driver, reusable=reusable and not any(map(is_write_outage, causes(error))))
+            self._release(driver, failed=True, reusable=reusable and not any(map(is_write_outage, causes(error))))
 
     @abstractmethod
-    def _take(self, *, keep_spare: bool) -> Driver | None:
-        """Return a connection that is available without contacting a server, or None. `keep_spare` leaves one connection idle."""
+    def _take(self, *, for_handler: bool, has_waited: bool) -> Driver:
+        """Return an idle or new connection. Raises HistoryUnavailableError."""
 
     @abstractmethod
-    def _open(self) -> Driver | None:
-        """Open a connection that another thread can use, or return None if the caller must call `_take` again."""
-
-    @abstractmethod
-    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None: ...
-
-    @abstractmethod
-    def _release(self, driver: Driver) -> None:
-        """Keep a connection for the next transaction."""
-
-    @abstractmethod
-    def _discard(self, driver: Driver, *, reusable: bool) -> None:
-        """Dispose of a connection whose transaction has failed."""
+    def _release(self, driver: Any, *, failed: bool, reusable: bool) -> None:
+        """Keep or close a connection whose transaction has ended."""
 
 
-def _connector_pool() -> ThreadPool:
-    return ThreadPool("jmsclient-history-connect", math.inf)  # unlimited, so that a hanging attempt does not delay the next
+def connect_timeout(limit: float) -> DatabaseDisconnectedError:
+    """Return the error for a connection attempt that has hung."""
+    return DatabaseDisconnectedError(f"cannot connect to the history's database: no connection within {limit:g} s")
 
 
 class DriverSource(SqlSource):
-    """Pools the connections that `connect` opens. Connections to a server move between threads, but the others do not."""
+    """Pools the connections that `connect` opens. Those to a server move between threads. Of the others, each thread keeps one."""
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
-        super().__init__(watchdog, limit)
-        self.direct_commits = True
-        self._connect_function = connect
         self._idle: dict[Any, int] = {}
-        """The idle connections to a server, each with the timer that closes it.
+        """The idle connections to a server, each with the timer that closes it. The newest is reused, so that spare ones expire."""
+        super().__init__(watchdog, limit)
+        self._connect_function = connect
+        self._per_thread = threading.local()
+        self._has_server = _may_need_server(connect)
 
-        The newest is reused first, so that spare connections expire.
-        """
-        self._per_thread = SqlitePool()
-        self._has_server = not opens_sqlite(connect)
-        self._closed = False
+    def disown(self) -> None:
+        super().disown()
+        inherited.extend(self._idle)
+        self._idle = {}
 
     def close(self) -> None:
-        self._closed = True
-        self._per_thread.close()
-        self._close_idle()
         super().close()
+        self._close_idle()
 
-    def _reset_after_fork(self) -> None:
-        super()._reset_after_fork()
-        self._idle = {}  # these connections belong to the parent process
-
-    def _take(self, *, keep_spare: bool) -> Driver | None:
-        if not self._has_server:
-            connection = self._per_thread.take()
-            return self._create_connection() if connection is None else driver_of(connection)
-        return None if keep_spare and len(self._idle) < 2 else self._take_idle()
+    def _take(self, *, for_handler: bool, has_waited: bool) -> Driver:
+        if self._has_server:
+            # A handler leaves one connection idle, so that leases can be renewed while the server has no free connection.
+            is_spare = for_handler and len(self._idle) < 2 and bool(self._handler_connections or not has_waited)
+            if driver := (None if is_spare else self._take_idle()) or self._open_in_time(self._open_for_any_thread):
+                return driver
+        if driver := self._take_idle():
+            if driver.is_current:
+                return driver
+            driver.close()
+        return self._open()
 
     def _take_idle(self) -> Driver | None:
         try:
             connection, timer = self._idle.popitem()
         except KeyError:
-            return None
+            return vars(self._per_thread).pop("driver", None)  # type: ignore[no-any-return]
         self._watchdog.cancel(timer)
         return driver_of(connection)
 
-    def _open(self) -> Driver | None:
-        if (driver := self._create_connection()).has_server:
+    def _open_for_any_thread(self) -> Driver | None:
+        if (driver := self._open()).has_server:
             return driver
-        self._close(driver)  # only this thread could use it
+        driver.close()
         return None
 
-    def _create_connection(self) -> Driver:
+    def _open(self) -> Driver:
         try:
             connection = self._connect_function()
         except Exception as error:  # noqa: BLE001  # the application's function may raise any error
@@ -298,22 +255,22 @@ class DriverSource(SqlSource):
                     # The connect function may have run queries, and the isolation level cannot be set in their open transaction.
                     driver.commit()
         except BaseException:
-            self._close(driver)
+            driver.close()
             raise
         return driver
 
-    def _begin(self, driver: Driver, wait: float | None, writes: bool, flush: bool) -> None:
-        if driver.has_server and driver.autocommit:
-            driver.set_autocommit(False)
-        driver.begin(writes=writes, wait=wait, configure=partial(self._per_thread.configure, driver.raw, wait, flush))
-
-    def _release(self, driver: Driver) -> None:
-        if driver.has_server:
-            self._keep(driver.connection)
-            if self._closed:
+    def _release(self, driver: Driver, *, failed: bool, reusable: bool) -> None:
+        if failed or not driver.is_current:
+            # After a restart or failover, every idle connection is dead too, and each would fail one more call.
+            if driver.is_closed or not reusable:
                 self._close_idle()
-        elif not self._per_thread.release(driver.connection, reusable=True):
-            self._close(driver)
+            driver.close()
+        elif driver.has_server:
+            self._keep(driver.connection)
+        elif vars(self._per_thread).setdefault("driver", driver) is not driver:  # a nested transaction has left its connection
+            driver.close()
+        if self._closed:
+            self._close_idle()
 
     def _keep(self, connection: Any) -> None:
         self._idle[connection] = self._watchdog.after(IDLE_TIMEOUT, partial(self._expire, connection))
@@ -326,19 +283,14 @@ class DriverSource(SqlSource):
         if self._handler_connections and not self._idle:
             self._keep(connection)
         else:
-            self._close(driver_of(connection))
-
-    def _discard(self, driver: Driver, *, reusable: bool) -> None:
-        # After a restart or failover, every idle connection is dead too, and each would fail one more call.
-        if driver.is_closed or not reusable:
-            self._close_idle()
-        if not self._per_thread.release(driver.connection, reusable=False):
-            self._close(driver)
+            driver_of(connection).close()
 
     def _close_idle(self) -> None:
         while (driver := self._take_idle()) is not None:
-            self._close(driver)
+            driver.close()
 
-    def _close(self, driver: Driver) -> None:
-        with contextlib.suppress(*driver.errors):
-            driver.connection.close()
+
+def _may_need_server(connect: Any) -> bool:
+    """Guess from the function's module, or else from the imported drivers. The first connection gives the answer."""
+    module = str(getattr(getattr(connect, "func", connect), "__module__", "")).lstrip("_")
+    return any(load(DRIVERS[name]).has_server for name in DRIVERS.keys() & {module} or DRIVERS.keys() & sys.modules.keys())

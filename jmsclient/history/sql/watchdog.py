@@ -15,7 +15,7 @@ from typing import Any
 from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.sql.drivers import Driver, driver_of
-from jmsclient.system.fork import forks
+from jmsclient.system.fork import disown_after_fork
 
 TICK = 0.5
 """The longest time that the watchdog's thread sleeps. No timer is shorter, so setting a timer never has to wake the thread."""
@@ -28,18 +28,20 @@ class Watchdog:
     """
 
     def __init__(self) -> None:
-        self._wakeup = SYSTEM_CLOCK.wakeup()
         self._numbers = itertools.count()
+        self.disown()
+
+    def disown(self) -> None:
+        """Start without timers. This is also called in a forked child, whose timers refer to the parent's sockets."""
+        self._wakeup = SYSTEM_CLOCK.wakeup()
         self._lock = threading.RLock()  # held while the thread starts or ends, and while an action runs
         self._timers: dict[int, tuple[float, Callable[[], object]]] = {}
         self._thread: threading.Thread | None = None
-        self._fork_count = forks.number
+        disown_after_fork(self)
 
     def after(self, seconds: float, action: Callable[[], object]) -> int:
         """Schedule an action that neither blocks nor raises, and return its number for `cancel`."""
         number = next(self._numbers)
-        if self._fork_count != forks.number:
-            self._reset_after_fork()
         self._timers[number] = (monotonic() + seconds, action)
         if self._thread is None:
             self._start()
@@ -70,13 +72,6 @@ class Watchdog:
         if thread is not None and thread is not threading.current_thread():
             self._wakeup.wake()
             thread.join(timeout=TICK)
-
-    def _reset_after_fork(self) -> None:
-        with self._lock:
-            if self._fork_count != forks.number:
-                self._timers.clear()  # the inherited timers refer to the parent's sockets
-                self._thread = None
-                self._fork_count = forks.number
 
     def _start(self) -> None:
         with self._lock:

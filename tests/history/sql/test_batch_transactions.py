@@ -15,7 +15,7 @@ import sqlalchemy
 from jmsclient import ConfigurationError, Delivery, Message, Middleware, Retry, TransientError, Worker
 from jmsclient.errors import MessageTooLargeError, SendError
 from jmsclient.history import HistoryTransaction, SqlHistory
-from jmsclient.history.sql.drivers import database_of, run
+from jmsclient.history.sql.drivers import driver_of, run
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -195,7 +195,7 @@ def test_message_that_another_worker_took_over_does_not_run_again(shop):
 def test_lost_connection_reruns_the_batch(shop):
     def disconnect_once(deliveries, connection):
         if len(shop.calls) == 1:
-            is_mysql = database_of(connection) == "mysql"
+            is_mysql = driver_of(connection).database == "mysql"
             run(connection, "KILL CONNECTION_ID()" if is_mysql else "SELECT pg_terminate_backend(pg_backend_pid())")
 
     shop.process(disconnect_once)

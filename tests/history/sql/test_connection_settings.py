@@ -14,7 +14,7 @@ from psycopg.rows import dict_row, scalar_row
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Complete, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import raw_connection, run
+from jmsclient.history.sql.drivers import driver_of, run
 from tests.support.environment import unavailable
 from tests.support.waiting import wait_until
 
@@ -111,9 +111,9 @@ def test_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(postgre
     with SqlHistory(engine, namespace=uuid4().hex, operation_timeout=30) as history:
         claim = history.claim("orders", "1")
         with engine.connect() as connection:
-            assert raw_connection(connection).autocommit
+            assert driver_of(connection).raw.autocommit
             history.complete_in(connection, "orders", "1", token=claim.token)
-            backend = raw_connection(connection).info.backend_pid
+            backend = driver_of(connection).raw.info.backend_pid
         with psycopg.connect(postgresql_url) as other:
             other.execute("SELECT pg_terminate_backend(%s, 10000)", (backend,))
         with pytest.raises(HistoryUnavailableError):

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from jmsclient import Worker, connect
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.sql import sources
-from jmsclient.history.sql.drivers import raw_connection, run
+from jmsclient.history.sql.drivers import driver_of, run
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
@@ -29,7 +29,7 @@ def disconnect(connection):
 
 
 def disconnect_in_the_orm(connection):
-    if connection is raw_connection(connection):
+    if connection is driver_of(connection).raw:
         disconnect(connection)
     with Session(connection) as session:
         session.execute(sqlalchemy.text(DISCONNECT))
@@ -68,7 +68,7 @@ FIRST_CALLS = {
     "hides the tables": (lambda connection: run(connection, "SET LOCAL search_path = tenant"), "IllegalStateError"),
     "changes its role": (lambda connection: run(connection, "SET LOCAL ROLE pg_monitor"), "IllegalStateError"),
     "closes": (lambda connection: connection.close(), "IllegalStateError"),
-    "closes the driver's connection": (lambda connection: raw_connection(connection).close(), "IllegalStateError"),
+    "closes the driver's connection": (lambda connection: driver_of(connection).raw.close(), "IllegalStateError"),
 }
 
 

@@ -21,8 +21,8 @@ from jmsclient import Delivery, Retry, TransientError, Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, LeaseLostError, UnsupportedFeatureError
 from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import database_of, errors_of, raw_connection, run
-from jmsclient.history.sql.sources import connect_error
+from jmsclient.history.failures import connect_error
+from jmsclient.history.sql.drivers import driver_of, run
 from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -411,12 +411,12 @@ def test_failed_handler_is_retried_unless_it_has_committed(backend, source, hist
 @pytest.mark.rule("TR-36")
 def test_only_the_transactions_own_connection_can_have_an_outage(source, history) -> None:
     def write_read_only(connection):
-        for statement in READ_ONLY[database_of(connection)]:
+        for statement in READ_ONLY[driver_of(connection).database]:
             run(connection, statement)
         add_effect(connection, "refused")
 
     with closing(connection(source)) as other:
-        with pytest.raises(errors_of(other), match=r"(?i)read.?only"), history.transaction(None):
+        with pytest.raises(driver_of(other).errors, match=r"(?i)read.?only"), history.transaction(None):
             write_read_only(other)
         if hasattr(other, "invalidate"):
             other.invalidate()  # keeps the read-only connection out of the pool
@@ -544,7 +544,7 @@ class FailingCommitHistory(SqlHistory):
 
     def _fail_once(self, connection: Any, *_: Any) -> None:
         del self._runs._complete
-        raise errors_of(raw_connection(connection))[0]("broken")
+        raise driver_of(connection).errors[0]("broken")
 
 
 @pytest.mark.rule("TR-36", "TR-39")

@@ -16,7 +16,7 @@ import sqlalchemy
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Complete, SqlHistory, State, open_history
-from jmsclient.history.sql.drivers import raw_connection, run
+from jmsclient.history.sql.drivers import driver_of, run
 from tests.support.environment import unavailable
 from tests.support.servers.firewall import Firewall
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
@@ -71,7 +71,7 @@ class Route:
         """Run the block in a handler's transaction that holds an advisory lock. Yield the driver's connection."""
         with self.history.transaction(self.claim(lease)) as transaction:
             assert run(transaction.connection, self.lock).rows[0][0]
-            yield raw_connection(transaction.connection)
+            yield driver_of(transaction.connection).raw
 
     def responds(self):
         return succeeds(self.history.statistics)

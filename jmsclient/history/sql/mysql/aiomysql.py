@@ -22,9 +22,8 @@ class AiomysqlDriver(AsyncDriver, MysqlDriver):
         with suppress(RuntimeError):  # the loop is closed
             raw.close()
 
-    def leave_autocommit(self) -> None:
-        if self.autocommit:
-            self.wait(lambda: self.raw.autocommit(False))
+    def set_autocommit(self, value: bool) -> None:
+        self.wait(lambda: self.raw.autocommit(value))
 
     def _query(self, statement: str) -> tuple[Sequence[Any] | None, Sequence[Any], int]:
         async def query() -> tuple[Sequence[Any] | None, Sequence[Any], int]:

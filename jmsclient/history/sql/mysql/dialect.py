@@ -4,6 +4,9 @@
 Writers lock an entry by inserting an expired row for it, or by locking its row if it has one. Every write finds its rows by their
 whole primary key. It therefore locks no range, and never waits for the uncommitted outbox messages of the application.
 An empty text is written x'', because MariaDB's mode EMPTY_STRING_IS_NULL turns '' into NULL.
+
+A handler's connection holds a named lock with its label. Any worker can then look up the connection's id, without special
+privileges and behind a proxy.
 """
 
 from __future__ import annotations
@@ -11,7 +14,8 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import groupby
 from typing import Any, TypeVar
@@ -21,16 +25,10 @@ from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.failures import mysql_error_number
 from jmsclient.history.sql import marks, statements
-from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
-from jmsclient.history.sql.drivers import (
-    RELEASE_SAVEPOINT,
-    SET_SAVEPOINT,
-    TIMEOUT_MARGIN,
-    Result,
-)
+from jmsclient.history.sql.dialect import Activity, Dialect, StoreTime, Write
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result
 from jmsclient.history.sql.mysql import tables
 from jmsclient.history.sql.mysql.driver import MysqlDriver, advice_for, check_size, render
-from jmsclient.history.sql.mysql.monitor import LOCK_NAME, MysqlMonitor, holders, terminate
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORDER_INDEX
 
@@ -67,6 +65,11 @@ _READ_MARK = f"""SELECT @@timestamp, clock_offset, boot_id, CONCAT_WS('/', @@ser
         SELECT * FROM jmsclient_clock WHERE clock_offset > 0 ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
 _WITHOUT_TRANSACTIONS = f"""SELECT table_name, engine {_TABLES}
     AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO') ORDER BY 1"""
+_LOCK_NAME = "CONCAT(CAST(? AS CHAR), LEFT(SHA2(DATABASE(), 224), 32))"  # all databases of a server share the names
+_HOLDER = f"IS_USED_LOCK({_LOCK_NAME})"
+_IS_RUNNING = f"""SELECT 1 FROM information_schema.processlist
+    WHERE id = {_HOLDER} AND (command <> 'Sleep' OR state <> '' OR time < ?)"""
+_CANNOT_KILL_ERRORS = (1094, 1095)  # the connection has ended, or belongs to another user
 _UNDO = "_jmsclient_undo"
 """The attribute of a driver connection that holds the assignments that restore its session, by variable."""
 _MAX_LISTED_TABLES = 5
@@ -86,7 +89,6 @@ class MysqlDialect(Dialect[MysqlDriver]):
     """The dialect of MySQL and MariaDB."""
 
     has_transactional_ddl = False
-    monitor = MysqlMonitor
     writer = replace(
         statements.WRITER,
         write=_upsert(statements.WRITE),
@@ -152,7 +154,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
     def begin_handler(self, driver: MysqlDriver, label: str) -> bool:
         _undo_of(driver)["label"] = _RELEASE_LABEL
         # The connection of an earlier run holds the lock for a moment after it was terminated.
-        take_label = f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)"
+        take_label = f"DO GET_LOCK(@jmsclient_label := {_LOCK_NAME}, 1)"
         if driver.has_blocks:
             driver.execute(_block(take_label, SET_SAVEPOINT), (label,))
         else:
@@ -167,12 +169,18 @@ class MysqlDialect(Dialect[MysqlDriver]):
         undo = vars(driver.raw).pop(_UNDO, None)
         return f"SET {', '.join(undo.values())}" if undo else None
 
+    def activity(self, driver: MysqlDriver, label: str, limit: float) -> Activity:
+        return "blocked" if driver.execute(_IS_RUNNING, (label, limit)).rows else "idle"
+
     def terminate(self, driver: MysqlDriver, labels: list[str]) -> None:
-        terminate(driver, labels)
+        for holder in _holders(driver, labels).values():
+            with _ignoring(driver, *_CANNOT_KILL_ERRORS):
+                # ProxySQL would take a plain number for the id of one of its own sessions, whereas it passes an expression on.
+                driver.execute("KILL CONNECTION (?)", (holder,))
 
     def dead_blockers(self, driver: MysqlDriver, expired: Callable[[], dict[str, Key]]) -> list[Key]:
         keys = expired()  # an ordinary user cannot see which transactions block others
-        return [keys[label] for label in holders(driver, list(keys))]
+        return [keys[label] for label in _holders(driver, list(keys))]
 
     def claim_new(self, driver: MysqlDriver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
         _run_after(driver, preamble, _CLAIM, _claim_values(key, claim, clock))
@@ -194,28 +202,22 @@ class MysqlDialect(Dialect[MysqlDriver]):
         rows = [_claim_values(key, claim, clock) for key, claim in _in_lock_order(namespace, claims)]
         limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
         insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
-        try:
+        with _ignoring(driver, _DUPLICATE_KEY):
             [(fencing_token,)] = driver.execute(_block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
-        except driver.errors as error:
-            if mysql_error_number(error) != _DUPLICATE_KEY:
-                raise
-            driver.raw.rollback()
-            return None
-        return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
+            return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
+        driver.raw.rollback()
+        return None
 
     def complete_and_commit(self, driver: MysqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
         if not driver.has_blocks or len(completions) > _ROWS_PER_STATEMENT:
             return False
         rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
         updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
-        try:
+        with _ignoring(driver, _SIGNALLED):
             driver.execute(_block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
-        except driver.errors as error:
-            if mysql_error_number(error) != _SIGNALLED:
-                raise
-            return False
-        del vars(driver.raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
-        return True
+            del vars(driver.raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
+            return True
+        return False
 
     def lock(self, driver: MysqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         # All writers lock in the same order, so that they do not deadlock.
@@ -275,7 +277,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
             mark = replace(mark, server=replace(mark.server, database=server.database, table_file=-1))
         return float(now), server, mark
 
-    def lock_marks(self, driver: MysqlDriver) -> None:
+    def lock_failover_marks(self, driver: MysqlDriver) -> None:
         driver.execute("INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, x'') ON DUPLICATE KEY UPDATE boot_id = x''")
 
     def render(self, statement: str, values: Sequence[Any], query: Callable[[str], Sequence[Any]]) -> str | None:
@@ -310,15 +312,13 @@ class MysqlDialect(Dialect[MysqlDriver]):
         # The join looks up each id. For `id IN (…)`, MySQL may scan and lock the whole table while it is small.
         join = "{} AS ids STRAIGHT_JOIN jmsclient_outbox AS o FORCE INDEX (PRIMARY) ON o.id = ids.wanted"
         write, ids = action.replace("jmsclient_outbox", join).replace("DELETE", "DELETE o"), [row[0] for row in rows]
-        try:
-            if ids:
+        if ids:
+            with _ignoring(driver, _SYNTAX_ERROR):
                 driver.execute(write.format(f"JSON_TABLE('{ids}', '$[*]' COLUMNS (wanted BIGINT PATH '$'))"), action_values)
-        except driver.errors as error:
-            if mysql_error_number(error) != _SYNTAX_ERROR:
-                raise
-            for part in _parts(ids):  # a server without JSON_TABLE
-                wanted = " UNION ALL ".join(f"SELECT {id_} AS wanted" for id_ in part)
-                driver.execute(write.format(f"({wanted})"), action_values)
+                return Result((), len(ids))
+        for part in _parts(ids):  # a server without JSON_TABLE
+            wanted = " UNION ALL ".join(f"SELECT {id_} AS wanted" for id_ in part)
+            driver.execute(write.format(f"({wanted})"), action_values)
         return Result((), len(ids))
 
     def distinct(self, driver: MysqlDriver, column: str, condition: str, values: Sequence[Any]) -> list[str]:
@@ -339,6 +339,22 @@ class MysqlDialect(Dialect[MysqlDriver]):
 
 
 _RELEASE_LABEL = "@jmsclient_label = RELEASE_LOCK(@jmsclient_label)"
+
+
+@contextmanager
+def _ignoring(driver: MysqlDriver, *numbers: int) -> Iterator[None]:
+    """Continue after the block if it fails with one of these error numbers."""
+    try:
+        yield
+    except driver.errors as error:
+        if mysql_error_number(error) not in numbers:
+            raise
+
+
+def _holders(driver: MysqlDriver, labels: Sequence[str]) -> dict[str, int]:
+    """Return the ids of the connections that have these labels, by label."""
+    ids = _flatten([driver.execute(f"SELECT {_repeat(_HOLDER, part)}", part).rows[0] for part in _parts(labels)])
+    return {label: holder for label, holder in zip(labels, ids, strict=True) if holder is not None}
 
 
 def _table_status(driver: MysqlDriver, table: str, expression: str) -> Any:

@@ -58,6 +58,16 @@ class MysqlDriver(Driver):
         return result
 
     @property
+    def in_transaction(self) -> bool:
+        # The drivers have no public status, but a savepoint lasts only in a transaction.
+        self.execute("SAVEPOINT jmsclient_probe")
+        try:
+            self.execute("RELEASE SAVEPOINT jmsclient_probe")
+        except sys.modules[self.package].OperationalError:
+            return False
+        return True
+
+    @property
     def autocommit(self) -> bool:
         return bool(self.raw.get_autocommit())
 

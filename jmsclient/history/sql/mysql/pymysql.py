@@ -8,24 +8,18 @@ from typing import Any
 
 from jmsclient.history.sql.mysql.driver import MysqlDriver
 
-_IN_TRANSACTION_FLAG = 1
-
 
 class PymysqlDriver(MysqlDriver):
     """A PyMySQL connection."""
 
     package = "pymysql"
-    private_names = (*MysqlDriver.private_names, "_sock", "server_status")  # the socket is for the time limits
+    private_names = (*MysqlDriver.private_names, "_sock")  # the socket is for the time limits
     _was_closed = False
     """Whether the handler has closed the connection. PyMySQL also closes one that has failed."""
 
     @property
     def has_blocks(self) -> bool:
         return "MariaDB" in self.raw.get_server_info()
-
-    @property
-    def in_transaction(self) -> bool:
-        return bool(self.raw.server_status & _IN_TRANSACTION_FLAG)
 
     def roll_back(self) -> None:
         try:

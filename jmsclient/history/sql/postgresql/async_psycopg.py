@@ -21,9 +21,8 @@ class AsyncPsycopgDriver(AsyncDriver, PsycopgDriver):
         with suppress(OSError, psycopg.Error):
             shut_down(raw.fileno())
 
-    def leave_autocommit(self) -> None:
-        if self.raw.autocommit:
-            self.wait(lambda: self.raw.set_autocommit(False))
+    def set_autocommit(self, value: bool) -> None:
+        self.wait(lambda: self.raw.set_autocommit(value))
 
     def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
         return self.script([statement], values)

@@ -8,10 +8,9 @@ from contextlib import suppress
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]
-from sqlalchemy.util import await_only
 
 from jmsclient.history.failures import sqlstate
-from jmsclient.history.sql.async_driver import AsyncDriver
+from jmsclient.history.sql.async_driver import AsyncDriver, await_only
 from jmsclient.history.sql.drivers import Result
 from jmsclient.history.sql.postgresql.driver import NOT_PREPARED_SQLSTATE, SHOW_ISOLATION, PostgresqlDriver, numbered
 
@@ -29,10 +28,6 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
     @staticmethod
     def abort(raw: Any) -> None:
         raw.terminate()
-
-    def leave_autocommit(self) -> None:
-        if self._adapter.autocommit:
-            self._adapter.set_isolation_level(None)
 
     def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
         return self.script([statement], values)
@@ -61,8 +56,12 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
         def begin() -> str:
             cursor = self._adapter.cursor()  # SQLAlchemy's cursor begins the transaction with the engine's settings
             cursor.execute(SHOW_ISOLATION)
+            [level] = cursor.fetchone()
+            if not self.in_transaction:  # the engine is set to autocommit
+                self._engine.dialect.set_isolation_level(self._adapter, level.upper())
+                cursor.execute(SHOW_ISOLATION)
             await_only(self._send(statements, values))
-            return str(cursor.fetchone()[0])
+            return str(level)
 
         return self.as_owner(begin)
 

@@ -2,6 +2,9 @@
 """PostgreSQL. Writers take an advisory lock per entry, because a row that does not exist yet cannot be locked.
 
 The statements for many entries are in `upserts.py`. PostgreSQL plans the ones here, for one entry, in half the time.
+
+A handler's transaction has its label in `application_name`. Unlike a process id or TCP keepalives, a label works behind PgBouncer.
+Setting the label also does not start the handler's snapshot, as a query would.
 """
 
 from __future__ import annotations
@@ -14,12 +17,11 @@ from typing import Any, cast
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialect import Dialect, StoreTime, Write
+from jmsclient.history.sql.dialect import Activity, Dialect, StoreTime, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT
 from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
 from jmsclient.history.sql.postgresql import upserts
 from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, PostgresqlDriver
-from jmsclient.history.sql.postgresql.monitor import SELECT_BLOCKERS, SELECT_WAITING_FOR_STANDBY, TERMINATE, PostgresqlMonitor
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key, from_row
 from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
@@ -33,6 +35,16 @@ _CLAIM = f"""{INSERT_CLAIM} SELECT {NEW_CLAIM_VALUES}, trunc(now * 1000000), now
 _COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?")
 # PostgreSQL's statistics for the outbox are always out of date, and any plan other than an index scan reads the whole backlog.
 _FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
+_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
+_ACTIVITIES = f"""SELECT CASE WHEN wait_event_type = 'Lock' THEN 'blocked'
+    WHEN wait_event IS DISTINCT FROM 'ClientRead' OR state_change > clock_timestamp() - make_interval(secs => ?) THEN 'running'
+    ELSE 'idle' END {_LABELLED}"""
+# The labels of the transactions that are waiting for their client and that block other transactions.
+_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
+    WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
+    AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"""
+_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
+    WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
 # Every PostgreSQL role may call the functions in this query.
 _READ_MARK = """SELECT date_part('epoch', clock_timestamp()), clock_offset, boot_id,
         concat_ws('/', system_identifier, (SELECT oid FROM pg_database WHERE datname = current_database()), entries::oid),
@@ -50,7 +62,6 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     """The dialect of PostgreSQL."""
 
     has_predicate_locks = True
-    monitor = PostgresqlMonitor
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
     position_in_envelope = "position(? IN envelope)"
     add_parked_index = statements.CREATE_PARKED_INDEX.replace("INDEX", "INDEX CONCURRENTLY")
@@ -106,17 +117,21 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     def end_handler(self, driver: PostgresqlDriver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]
 
+    def activity(self, driver: PostgresqlDriver, label: str, limit: float) -> Activity:
+        found = {name for (name,) in driver.execute(_ACTIVITIES, (limit / 2, [label])).rows}
+        return cast("Activity", next((name for name in ("blocked", "running", "idle") if name in found), "ended"))
+
     def terminate(self, driver: PostgresqlDriver, labels: list[str]) -> None:
-        driver.execute(TERMINATE, (labels,))
+        driver.execute(f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user", (labels,))
 
     def dead_blockers(self, driver: PostgresqlDriver, expired: Callable[[], dict[str, Key]]) -> list[Key]:
-        labels = {label for (label,) in driver.execute(SELECT_BLOCKERS).rows}  # first, because `expired` scans the table
+        labels = {label for (label,) in driver.execute(_BLOCKERS).rows}  # first, because `expired` scans the table
         return [key for label, key in expired().items() if label in labels] if labels else []
 
     def check_commits(self, driver: PostgresqlDriver, age: float, timeout: float) -> None:
         # A commit that waits for a standby keeps its server process after the client has disconnected, so further writes would use
         # up the server's connections. Terminating the process is no remedy, because that makes the commit visible unreplicated.
-        if driver.script([timeout_statements(timeout), SELECT_WAITING_FOR_STANDBY], (age,)).rows:
+        if driver.script([timeout_statements(timeout), _WAITING_FOR_STANDBY], (age,)).rows:
             raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
     def claim_new(
@@ -187,7 +202,7 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         )
         return now, server, parse_mark(number, mark_json)
 
-    def lock_marks(self, driver: PostgresqlDriver) -> None:
+    def lock_failover_marks(self, driver: PostgresqlDriver) -> None:
         driver.execute("SELECT pg_advisory_xact_lock(5065)")
 
     def read_backup_time(self, driver: PostgresqlDriver) -> float | None:

@@ -6,6 +6,7 @@ import itertools
 import re
 from abc import abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from jmsclient.history.sql.drivers import Driver, Result
@@ -46,6 +47,11 @@ class PostgresqlDriver(Driver):
         Returns:
             False if the driver cannot do that, or the statement had an invalid cast. The transaction is then unchanged.
         """
+        return False
+
+    def has_label(self, label: str) -> bool:
+        with suppress(*self.errors):  # another thread may close the connection
+            return not self.is_closed and self.application_name.endswith(label)
         return False
 
     @property

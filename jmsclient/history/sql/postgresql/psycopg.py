@@ -34,7 +34,7 @@ class PsycopgDriver(PostgresqlDriver):
     """A psycopg connection."""
 
     package = "psycopg"
-    private_names = ("wait", "lock")  # all I/O holds `lock`, and runs in `wait` as a generator that yields socket events
+    private_names = ("wait",)  # all I/O runs in `wait` as a generator that yields socket events
 
     def check(self) -> None:
         super().check()
@@ -128,8 +128,7 @@ class PsycopgDriver(PostgresqlDriver):
         return Result(list(zip(*columns, strict=True)), result.ntuples)
 
     def _run_steps(self, steps: Steps) -> Any:
-        with self.raw.lock:
-            return self.raw.wait(steps)
+        return self.raw.wait(steps)
 
     @property
     def is_lost(self) -> bool:
@@ -196,7 +195,9 @@ def _error_of(result: Any, encoding: str) -> psycopg.Error:
         error_class = psycopg.errors.lookup(code)
     except KeyError:
         error_class = psycopg.OperationalError
-    return error_class(pq.error_message(result, encoding), info=result, encoding=encoding)
+    error = error_class(pq.error_message(result, encoding))
+    error.sqlstate = code or None
+    return error
 
 
 def _begin_statement(raw: Any) -> str:

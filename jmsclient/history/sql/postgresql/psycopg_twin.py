@@ -7,27 +7,29 @@ transaction on a thread, and the handler uses the twin in between.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import psycopg
 
 from jmsclient.errors import IllegalStateError
-from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT, Driver
+from jmsclient.history.sql.drivers import USED_AFTER_RETURN_TEXT, Driver, require
 
 _LOOP_CHECK_INTERVAL = 0.5
+require("psycopg", "AsyncConnection(pgconn)", "pgconn" in inspect.signature(psycopg.AsyncConnection.__init__).parameters)
 
 
 class _Twin(psycopg.AsyncConnection[Any]):
     """An async connection that reports to the `Driver` of its blocking twin, and refuses statements once it is revoked."""
 
     def __init__(self, driver: Driver, tracked: Callable[[Any], Any]) -> None:
-        pgconn = driver.raw.pgconn
-        handlers = pgconn.notice_handler, pgconn.notify_handler
-        super().__init__(pgconn)
-        pgconn.notice_handler, pgconn.notify_handler = handlers
+        # The constructor would redirect the notices of the connection that it is given, which belong to the blocking twin.
+        super().__init__(cast("Any", SimpleNamespace()))
+        self.pgconn = driver.raw.pgconn
         self.prepare_threshold = None  # the names would collide with those of an earlier twin
         self.is_revoked = False
         self.is_idle = threading.Event()

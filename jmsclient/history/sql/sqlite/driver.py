@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import itertools
+import os
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+import weakref
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import causes, is_write_outage
 from jmsclient.history.sql.drivers import Driver, Result
+from jmsclient.history.sql.sqlite.file import fork_locks
+from jmsclient.system.sqlite_files import ReplacementDetector, never_close
 
+_SYNCHRONOUS_NORMAL = 1
 _run_numbers = itertools.count()
 
 
@@ -22,6 +28,7 @@ class Sqlite3Driver(Driver):
     package = "sqlite3"
     has_server = False
     begin_statement = "BEGIN IMMEDIATE"
+    _file: _KeptFile | None = None
 
     def check(self) -> None:
         if sqlite3.sqlite_version_info < (3, 24):
@@ -40,12 +47,16 @@ class Sqlite3Driver(Driver):
     def needs_begin(self) -> bool:
         return (self.autocommit or self.raw.isolation_level is None) and not self.in_transaction
 
-    def begin(self, *, writes: bool, wait: float | None, configure: Callable[[], bool] | None = None) -> None:
+    def begin(self, *, writes: bool, wait: float | None, flush: bool) -> None:
         """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
         if self.in_transaction:  # the driver began this transaction, and it is still empty
             self.raw.execute("COMMIT")
-        if not (configure and configure()) and wait is not None:
-            self.raw.execute(f"PRAGMA busy_timeout = {int(wait * 1000)}")
+        if self._file is None and self.connection is self.raw and (path := self.execute("PRAGMA database_list").rows[0][2]):
+            self._file = _KeptFile(self, Path(path), wait)
+        if (milliseconds := self._file and self._file.timeout if wait is None else int(wait * 1000)) is not None:
+            self.raw.execute(f"PRAGMA busy_timeout = {milliseconds}")
+        if self._file is not None and self._file.may_skip_flush:
+            self.raw.execute(f"PRAGMA synchronous = {self._file.synchronous if flush else _SYNCHRONOUS_NORMAL}")
         self.raw.execute(self.begin_statement if writes else "BEGIN")
 
     def commit(self) -> None:
@@ -53,6 +64,13 @@ class Sqlite3Driver(Driver):
             self.execute("COMMIT")
         else:
             super().commit()
+
+    @property
+    def is_current(self) -> bool:
+        return self._file is not None and self._file.process == os.getpid() and self._file.detector.missing() is None
+
+    def close(self) -> None:
+        (self._file or super()).close()
 
     @contextmanager
     def tracking(self) -> Iterator[None]:
@@ -80,3 +98,30 @@ class Sqlite3Driver(Driver):
             self.raw.execute("UPDATE jmsclient_entries SET state = state WHERE 0")
             return True
         return False
+
+
+class _KeptFile:
+    """The file and original settings of a connection that its thread keeps. The connection is closed when the thread ends."""
+
+    def __init__(self, driver: Driver, path: Path, wait: float | None) -> None:
+        self.detector = ReplacementDetector(path)
+        self.process = os.getpid()
+        [(self.timeout,)] = driver.execute("PRAGMA busy_timeout").rows
+        if wait is not None:  # the next two queries may wait for a lock
+            driver.execute(f"PRAGMA busy_timeout = {int(wait * 1000)}")
+        [(self.synchronous,)] = driver.execute("PRAGMA synchronous").rows
+        if has_wal := driver.execute("PRAGMA journal_mode").rows[0][0] == "wal":
+            fork_locks.add(path)  # an idle connection holds file locks only in this mode
+        self.may_skip_flush = has_wal and self.synchronous > _SYNCHRONOUS_NORMAL  # other modes would risk corruption
+        self.close = weakref.finalize(self, _close, driver.raw, self.process, path if has_wal else None)
+        self.close.atexit = False
+
+
+def _close(connection: sqlite3.Connection, process: int, locked_path: Path | None) -> None:
+    if process != os.getpid():
+        never_close(connection)
+        return
+    if locked_path is not None:
+        fork_locks.remove(locked_path)
+    with suppress(sqlite3.Error):
+        connection.close()
