@@ -19,8 +19,9 @@ from jmsclient.concurrency.event_loops import PrivateLoop
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history.sql.async_driver import AsyncDriver, await_only, call_on, current_loop, run_on_loop
 from jmsclient.history.sql.databases import ASYNC_DRIVERS, load
+from jmsclient.history.sql.drivers import inherited
 from jmsclient.history.sql.loop_pool import LoopPool
-from jmsclient.history.sql.sources import IDLE_TIMEOUT, SqlSource, inherited
+from jmsclient.history.sql.sources import IDLE_TIMEOUT, SqlSource
 from jmsclient.history.sql.watchdog import Watchdog
 
 T = TypeVar("T")

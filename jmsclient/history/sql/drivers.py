@@ -31,6 +31,8 @@ MISSING_TABLES_ADVICE = (
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
 )
 
+inherited: list[object] = []
+"""The connections that were inherited through a fork. The garbage collector would close them for the parent too."""
 Transaction = Callable[[], AbstractContextManager["Driver"]]
 """A function that lends a connection in a new transaction."""
 
@@ -314,25 +316,20 @@ def atomic(driver: Driver) -> Iterator[None]:
     driver.execute("COMMIT")
 
 
-class history_errors:  # noqa: N801  # a class, because a generator-based context manager is slower and runs per message
-    """A context manager that translates driver errors into history errors."""
-
-    def __init__(self, driver: Driver) -> None:
-        self._driver = driver
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is None or not isinstance(error, (*self._driver.errors, UnicodeEncodeError)):
-            return
-        cause = driver_error(error)
-        if is_missing_table(cause, "jmsclient_"):
+@contextmanager
+def history_errors(driver: Driver) -> Iterator[None]:
+    """Translate the driver's errors in the block into history errors."""
+    try:
+        yield
+    except Exception as error:
+        if not isinstance(error, (*driver.errors, UnicodeEncodeError)):
+            raise
+        if is_missing_table(cause := driver_error(error), "jmsclient_"):
             advice = MISSING_OUTBOX_ADVICE if is_missing_table(cause, "jmsclient_outbox") else MISSING_TABLES_ADVICE
         else:
-            advice = load(DIALECTS[self._driver.database]).advice_for(cause)
+            advice = load(DIALECTS[driver.database]).advice_for(cause)
         text = f"the history's database: {type(error).__name__}: {error}{advice}"
-        raise (DatabaseDisconnectedError(text) if self._driver.is_lost else history_error(text, error)) from error
+        raise (DatabaseDisconnectedError(text) if driver.is_lost else history_error(text, error)) from error
 
 
 def is_missing_table(error: BaseException, prefix: str) -> bool:

@@ -10,7 +10,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import DatabaseDisconnectedError, connect_error
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS
 from jmsclient.history.sql.dialect import dialect_named
-from jmsclient.history.sql.drivers import Driver, driver_of
+from jmsclient.history.sql.drivers import Driver, driver_class, driver_of
 from jmsclient.history.sql.sources import SqlSource
 from jmsclient.history.sql.watchdog import Watchdog
 
@@ -58,24 +58,17 @@ class EngineSource(SqlSource):
             connection = self._engine.connect()
         except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
             raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
-        try:
-            return self._checked_driver(connection)
-        except ConfigurationError:
-            connection.close()
-            raise
-
-    def _checked_driver(self, connection: Any) -> Driver:
-        if not (hasattr(connection, "commit") and hasattr(connection.connection, "driver_connection")):
-            raise ConfigurationError(
-                f"SqlHistory: an Engine of SQLAlchemy {sys.modules['sqlalchemy'].__version__} needs version 2.0, "
-                "or 1.4.24 and create_engine(…, future=True)"
-            )
-        try:
-            driver = driver_of(connection)
-        except ConfigurationError:
-            names = ", ".join(DRIVERS)
-            raise ConfigurationError(f"SqlHistory: an Engine must use one of {names}, not {self._engine.dialect.driver}") from None
-        driver.check()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(connection.close)
+            if not (hasattr(connection, "commit") and hasattr(connection.connection, "driver_connection")):
+                version = sys.modules["sqlalchemy"].__version__
+                raise ConfigurationError(
+                    f"SqlHistory: an Engine of SQLAlchemy {version} needs version 2.0, or 1.4.24 and create_engine(…, future=True)"
+                )
+            if driver_class(connection.connection.driver_connection.__class__) is None:
+                raise ConfigurationError(f"SqlHistory: an Engine must use one of {', '.join(DRIVERS)}, not {self._engine.driver}")
+            (driver := driver_of(connection)).check()
+            on_failure.pop_all()
         return driver
 
     def _begin(self, driver: Driver) -> None:

@@ -22,6 +22,7 @@ from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, Transaction
 from jmsclient.history.sql.marks import ServerMark, ServerState, write_mark
+from jmsclient.history.sql.rows import Key
 from jmsclient.history.suggestions import trust_command
 
 CHECK_INTERVAL = 1.0
@@ -30,13 +31,8 @@ LOSS_REPORT_PERIOD = 86400.0
 """The seconds after a loss during which a starting process still reports it. This equals the default `history_ttl`."""
 _UNSUPPORTED_SQLSTATES = ("0A", "42", "55000", "XX")
 """SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
-
-
-class _CommittedCompletion(NamedTuple):
-    """A completion that this process has committed, and the monotonic time until which its entry must exist."""
-
-    completion: Complete
-    valid_until: float
+_Completions = dict[Key, tuple[str, float]]
+"""Committed completions, each with its token and the monotonic time until which its entry must exist."""
 
 
 class _Observation(NamedTuple):
@@ -68,8 +64,8 @@ class FailoverDetector:
         self._supported = True
         self._last_observation: _Observation | None = None
         self._cautious_since = -math.inf  # the monotonic time of the latest data loss
-        self._completions_to_verify: tuple[_CommittedCompletion, ...] = ()
-        self._latest_completions: tuple[_CommittedCompletion, ...] = ()
+        self._completions_to_verify: _Completions = {}
+        self._latest_completions: _Completions = {}
         self._next_check_at = -math.inf
 
     def watch(self) -> None:
@@ -91,10 +87,8 @@ class FailoverDetector:
         If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
         failover can then happen between the check and the claim.
         """
-        needs_query = (
-            self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
-        )
-        if not needs_query or (observation := self._inspect(driver, preamble)) is None:
+        depends = any(isinstance(command, Claim) and not command.undeterred for command in commands)
+        if not (depends and self.enabled and self._supported) or (observation := self._inspect(driver, preamble)) is None:
             return monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._next_check_at = None, -math.inf
@@ -110,14 +104,15 @@ class FailoverDetector:
     def record_completion(self, completion: Complete | None) -> None:
         """Remember a committed completion. If its entry disappears before it expires, data was lost."""
         if completion is not None:
-            self._latest_completions = (_CommittedCompletion(completion, monotonic() + 0.9 * completion.history_ttl),)
+            key = (self._namespace, completion.trigger, completion.source, completion.id)
+            self._latest_completions = {key: (completion.token, monotonic() + 0.9 * completion.history_ttl)}
 
     def _check(self, *, trust: bool) -> bool:
         """Update the stored mark and report any new data loss. Return whether a data loss was on record and not yet dismissed."""
         # Save the most recent completions first. If this check fails, the next check needs them, but completions on
         # a new server may have replaced them by then.
         latest = self._latest_completions
-        self._completions_to_verify += tuple(committed for committed in latest if committed not in self._completions_to_verify)
+        self._completions_to_verify = self._completions_to_verify | latest
         try:
             with self._transaction() as driver:
                 observation, was_cautious = self._update(driver, trust=trust)
@@ -145,9 +140,8 @@ class FailoverDetector:
             return None, False
         was_cautious = not observation.mark.trusted
         if trust and was_cautious:
-            observation = observation._replace(
-                mark=replace(observation.mark, number=observation.mark.number + 1, trusted=True), is_stored=False
-            )
+            mark = replace(observation.mark, number=observation.mark.number + 1, trusted=True)
+            observation = observation._replace(mark=mark, is_stored=False)
         if not observation.is_stored:
             write_mark(driver, observation.mark)
         return observation, was_cautious
@@ -177,12 +171,8 @@ class FailoverDetector:
 
     def _has_lost_completion(self, driver: Driver) -> bool:
         now = monotonic()
-        completions = [
-            committed.completion
-            for committed in (*self._completions_to_verify, *self._latest_completions)
-            if now < committed.valid_until
-        ]
-        tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
+        completions = self._completions_to_verify | self._latest_completions
+        tokens = {key: token for key, (token, valid_until) in completions.items() if now < valid_until}
         stored = dialect_of(driver).read(driver, list(tokens))
         return any(
             key not in stored or (stored[key].state, stored[key].token) == (State.PROCESSING, token)
@@ -193,7 +183,7 @@ class FailoverDetector:
         last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time
-            self._completions_to_verify = self._latest_completions = ()
+            self._completions_to_verify = self._latest_completions = {}
         self._cautious_since = -math.inf if mark.trusted else monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:

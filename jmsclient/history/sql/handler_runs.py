@@ -69,13 +69,7 @@ class HandlerRuns:
     """
 
     def __init__(
-        self,
-        namespace: str,
-        watchdog: Watchdog,
-        limit: float,
-        *,
-        reading: Transaction,
-        batch: Callable[[Driver], EntryBatch],
+        self, namespace: str, watchdog: Watchdog, limit: float, *, reading: Transaction, batch: Callable[[Driver], EntryBatch]
     ) -> None:
         self._namespace = namespace
         self._watchdog = watchdog
@@ -137,15 +131,8 @@ class HandlerRuns:
         label = label_of(key) if driver.has_server else ""
         with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
             snapshot = dialect.begin_handler(driver, label)
-        monitor = HandlerMonitor(
-            driver=driver,
-            label=label,
-            lease=self.lease_of(completions),
-            limit=self._time_limit,
-            watchdog=self._watchdog,
-            reading=self._reading,
-            unblock=self.end_dead_blockers,
-        )
+        lease = self.lease_of(completions)
+        monitor = HandlerMonitor(driver, label, lease, self._time_limit, self._watchdog, self._reading, self.end_dead_blockers)
         return self._running(driver, completions, snapshot, monitor if driver.has_server else None, caller_commits)
 
     def record_failure(self, driver: Driver, completions: Sequence[Complete], *, is_lost: bool) -> None:

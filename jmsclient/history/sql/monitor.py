@@ -29,7 +29,7 @@ def label_of(key: Sequence[str]) -> str:
     return "jmsclient:" + hashlib.blake2b(ascii(key).encode(), digest_size=8).hexdigest()
 
 
-@dataclass(kw_only=True)
+@dataclass
 class HandlerMonitor:
     """A context manager that disconnects the handler in its block if it waits in vain. Only a slow handler starts a thread."""
 

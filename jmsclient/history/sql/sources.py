@@ -21,15 +21,13 @@ from jmsclient.history.contract import TransactionStyle
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError, causes, connect_error, is_write_outage
 from jmsclient.history.sql.databases import DRIVERS, load
 from jmsclient.history.sql.dialect import dialect_of
-from jmsclient.history.sql.drivers import Driver, driver_of, history_errors
+from jmsclient.history.sql.drivers import Driver, driver_of, history_errors, inherited
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.system.fork import disown_after_fork
 
 T = TypeVar("T")
 IDLE_TIMEOUT = 5.0
 """The seconds after which an unused connection to a server is closed, long before a firewall would drop it."""
-inherited: list[object] = []
-"""The connections that were inherited through a fork. The garbage collector would close them for the parent too."""
 
 
 def reset_session(connection: Any, watchdog: Watchdog, limit: float) -> bool:
@@ -292,5 +290,6 @@ class DriverSource(SqlSource):
 
 def _may_need_server(connect: Any) -> bool:
     """Guess from the function's module, or else from the imported drivers. The first connection gives the answer."""
-    module = str(getattr(getattr(connect, "func", connect), "__module__", "")).lstrip("_")
-    return any(load(DRIVERS[name]).has_server for name in DRIVERS.keys() & {module} or DRIVERS.keys() & sys.modules.keys())
+    function = getattr(connect, "func", connect)
+    modules = {str(getattr(part, "__module__", "")).lstrip("_") for part in getattr(function, "__mro__", [function])}
+    return any(load(DRIVERS[name]).has_server for name in DRIVERS.keys() & modules or DRIVERS.keys() & sys.modules.keys())

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK, monotonic
@@ -56,14 +56,20 @@ class Watchdog:
 
     def limit(self, driver: Driver, seconds: float) -> AbstractContextManager[None]:
         """Return a context manager that disconnects a connection to a server if its block takes longer than `seconds`."""
-        return _TimeLimit(self, lambda: driver, seconds) if driver.has_server else nullcontext()
+        return self.limit_current(lambda: driver, seconds) if driver.has_server else nullcontext()
 
-    def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:
-        """Return a context manager that disconnects the driver connection `raw()` if its block takes longer than `seconds`.
-
-        It raises DatabaseDisconnectedError if the disconnect makes the block fail.
-        """
-        return _TimeLimit(self, raw, seconds)
+    @contextmanager
+    def limit_current(self, raw: Callable[[], Any], seconds: float) -> Iterator[None]:
+        """Disconnect `raw()` if the block takes longer than `seconds`, and turn its error into DatabaseDisconnectedError."""
+        timer = self.after(seconds, lambda: driver_of(raw()).disconnect())
+        try:
+            yield
+        except Exception as error:
+            if not self.cancel(timer):
+                raise DatabaseDisconnectedError(f"the history's database did not respond within {seconds:g} s") from error
+            raise
+        finally:
+            self.cancel(timer)
 
     def close(self) -> None:
         """Stop the thread, unless a timer is still set. Idempotent."""
@@ -96,17 +102,3 @@ class Watchdog:
                     return
                 self._thread = thread
             pause = min(TICK, *(due - now for due, _ in timers.values()))
-
-
-class _TimeLimit:
-    """The context manager of `Watchdog.limit_current`. A class is faster than a generator, and this runs per message."""
-
-    def __init__(self, watchdog: Watchdog, raw: Callable[[], Any], seconds: float) -> None:
-        self._watchdog, self._raw, self._seconds = watchdog, raw, seconds
-
-    def __enter__(self) -> None:
-        self._timer = self._watchdog.after(self._seconds, lambda: driver_of(self._raw()).disconnect())
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if not self._watchdog.cancel(self._timer) and isinstance(error, Exception):
-            raise DatabaseDisconnectedError(f"the history's database did not respond within {self._seconds:g} s") from error

@@ -454,7 +454,7 @@ def test_after_commit_fires_only_for_committed_work(backend, tmp_path) -> None:
 
 def test_engine_on_an_unsupported_driver_is_refused_by_name(monkeypatch, tmp_path) -> None:
     engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path / 'shop.db'}")
-    monkeypatch.setattr("jmsclient.history.sql.drivers.driver_class", lambda _: None)
+    monkeypatch.setattr("jmsclient.history.sql.engine.driver_class", lambda _: None)
     with SqlHistory(engine) as history, pytest.raises(ConfigurationError, match=r"must use one of psycopg, .*, not pysqlite"):
         history.claim(QUEUE, "1")
     assert engine.pool.checkedout() == 0

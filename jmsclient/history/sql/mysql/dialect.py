@@ -205,7 +205,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
         with _ignoring(driver, _DUPLICATE_KEY):
             [(fencing_token,)] = driver.execute(_block(insert, _COMMIT, "SELECT @jmsclient_fencing_token"), _flatten(rows)).rows
             return [Reply(done=True, token=claim.token, fencing_token=int(fencing_token)) for claim in claims]
-        driver.raw.rollback()
+        driver.raw.rollback()  # type: ignore[unreachable]
         return None
 
     def complete_and_commit(self, driver: MysqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
@@ -217,7 +217,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
             driver.execute(_block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
             del vars(driver.raw)[_UNDO]  # the block has released the label, and nothing else has changed the session
             return True
-        return False
+        return False  # type: ignore[unreachable]
 
     def lock(self, driver: MysqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
         # All writers lock in the same order, so that they do not deadlock.

@@ -20,6 +20,7 @@ from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
+from jmsclient.history.sql.drivers import inherited
 from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
 from jmsclient.history.suggestions import trust_command
 from jmsclient.system.boot_clock import BootClock
@@ -93,15 +94,10 @@ class SqliteConnection:
     def transaction(self) -> Iterator[sqlite3.Connection]:
         """Lend the connection in a write transaction. One time limit covers the wait for other threads and for other processes."""
         deadline = monotonic() + self._timeout
-        with self.locked(deadline) as connection:
-            try:
-                connection.execute(f"PRAGMA busy_timeout = {max(1, int((deadline - monotonic()) * 1000))}")
-                connection.execute("BEGIN IMMEDIATE")
-                yield connection
-                connection.execute("COMMIT")
-            finally:
-                if connection.in_transaction:
-                    connection.execute("ROLLBACK")
+        with self.locked(deadline) as connection, connection:
+            connection.execute(f"PRAGMA busy_timeout = {max(1, int((deadline - monotonic()) * 1000))}")
+            connection.execute("BEGIN IMMEDIATE")
+            yield connection
 
     @contextmanager
     def locked(self, deadline: float | None = None) -> Iterator[sqlite3.Connection]:
@@ -149,7 +145,7 @@ class SqliteConnection:
             raise self._unavailable("it is closed")
         # A SQLite connection must not be used after a fork. The child stops using the parent's connection, but must not close it.
         if self._process != os.getpid():
-            _INHERITED_CONNECTIONS.append(self._connection)
+            inherited.append(self._connection)
             self._connection = connect(self.path, self._timeout)
             self._process = os.getpid()
         missing = self._replacement_detector.missing()
@@ -195,7 +191,3 @@ class SqliteConnection:
 
     def _unavailable(self, reason: object) -> HistoryUnavailableError:
         return HistoryUnavailableError(f"history {str(self.path)!r}: {reason}")
-
-
-_INHERITED_CONNECTIONS: list[sqlite3.Connection | None] = []
-"""The connections inherited through a fork. They are kept alive, because closing them would disturb the file's locks."""

@@ -70,7 +70,7 @@ class Sqlite3Driver(Driver):
         return self._file is not None and self._file.process == os.getpid() and self._file.detector.missing() is None
 
     def close(self) -> None:
-        (self._file or super()).close()
+        (self._file.close if self._file else super().close)()
 
     @contextmanager
     def tracking(self) -> Iterator[None]:
