@@ -28,6 +28,7 @@ from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue,
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
 from jmsclient.operations.console.text import format_duration, pluralize
+from jmsclient.operations.dead_letters import retry_target
 from jmsclient.operations.refused_messages import Refusal, delete_held, held_behind, oldest_refusal_time, redirect, refusals_in
 from jmsclient.outbox.application import open_database
 from jmsclient.outbox.records import destination_of, is_addressed_to, plain_address, read, uuid_search
@@ -201,7 +202,7 @@ def retry_refused(
     With --to, the held messages that have the same destination follow to the new one. Exits with 1 if a message remains refused.
     """
     _check_selection(uuids, everything=everything)
-    target = None if to is None else physical_destination(to)
+    target = None if to is None else retry_target(to)
     with _open_outbox(database, namespace) as store:
         selected = queued = _select(store, uuids, destination, trigger)
         suffix = ""
