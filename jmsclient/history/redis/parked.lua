@@ -5,9 +5,10 @@
 --   2     the number of members to examine
 --   3, 4  the time, and the entry's key or '', after which to start
 --
--- The result is the server's time, and a list of each member and its score.
+-- The result is the server's time, a list of each member and its score, and the size of the undecided part.
+-- ZCOUNT and ZREVRANGE are avoided, because the documented ACL lacks them.
 
-local call, index, part, limit, after = redis.call, KEYS[1], ARGV[1], tonumber(ARGV[2]), ARGV[4]
+local call, index, part, limit, time, after = redis.call, KEYS[1], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4]
 local clock = call('TIME')
 local now = string.format('%.0f', clock[1] * 1000000 + clock[2])
 
@@ -20,34 +21,40 @@ local function compare(a, b)
   return #a - #b
 end
 
--- The scores of decided messages are negated, so their part is read backwards.
-local range, direction, score, low, high = 'ZRANGE', 1, ARGV[3], nil, nil
+local size = call('ZCARD', index)
+
+-- Return the number of members with a lower score, and of those with this score whose key `is_before`.
+local function rank(score, is_before)
+  local low, high = 0, size
+  while low < high do
+    local middle = math.floor((low + high) / 2)
+    local member = call('ZRANGE', index, middle, middle, 'WITHSCORES')
+    local found = tonumber(member[2])
+    if found < score or (found == score and is_before(member[1])) then low = middle + 1 else high = middle end
+  end
+  return low
+end
+
+local function never() return false end
+
+local function range(first, last)
+  return first <= last and call('ZRANGE', index, first, last, 'WITHSCORES') or {}
+end
+
+local members = {}
 if part == 'undecided' then
-  low, high = call('ZCOUNT', index, '-inf', '(' .. score), call('ZCOUNT', index, '-inf', score)
+  local first = rank(time, function(key) return compare(key, after) <= 0 end)
+  members = range(first, first + limit - 1)
 else
-  range, direction, score = 'ZREVRANGE', -1, '-' .. score
-  low, high = call('ZCOUNT', index, '(' .. score, '+inf'), call('ZCOUNT', index, score, '+inf')
-end
-
--- Search among the members with the same score, because the one to start after may have left the index.
-while low < high and after ~= '' do
-  local middle = math.floor((low + high) / 2)
-  if direction * compare(call(range, index, middle, middle)[1], after) > 0 then high = middle else low = middle + 1 end
-end
-
-local last = low + limit - 1
-if part ~= 'undecided' then  -- leave out the join sets that still wait for members
-  last = math.min(last, call('ZCOUNT', index, '-' .. now, '+inf') - 1)
-end
-local members = last >= low and call(range, index, low, last, 'WITHSCORES') or {}
-if part ~= 'abandoned' then return {now, members} end
-
-local abandoned = {}
-for i = 1, #members, 2 do
-  local entry = redis.pcall('HMGET', members[i], 's', 'l')
-  if entry[1] == 'processing' and (tonumber(entry[2]) or 0) <= tonumber(now) then
-    abandoned[#abandoned + 1] = members[i]
-    abandoned[#abandoned + 1] = members[i + 1]
+  -- The scores of decided messages are negated, so their part is read backwards. It ends at the join sets that are not due yet.
+  local last = rank(-time, function(key) return after == '' or compare(key, after) < 0 end) - 1
+  local found = range(math.max(last - limit + 1, rank(-tonumber(now), never)), last)
+  for i = #found - 1, 1, -2 do
+    local entry = part == 'abandoned' and redis.pcall('HMGET', found[i], 's', 'l')
+    if not entry or (entry[1] == 'processing' and (tonumber(entry[2]) or 0) <= tonumber(now)) then
+      members[#members + 1] = found[i]
+      members[#members + 1] = found[i + 1]
+    end
   end
 end
-return {now, abandoned}
+return {now, members, size - rank(0, never)}

@@ -34,6 +34,8 @@ decided, and the worker that takes it parks it again.
 """
 TRIGGER_SOURCES = (*SOURCES, "activation")
 """The sources under which triggers park messages and join sets."""
+Member = tuple[int, bytes]
+"""The time and the entry's key of a member of an index."""
 Predicate = Callable[[bytes, bool, bool], bool]
 
 
@@ -67,15 +69,15 @@ class RedisParkedIndex:
         start = max(1, math.ceil(after.time)), self._keys.entry(*after[1:]) if after.source or after.id else b""
         if decided:
             return list(islice(self._walk(index, "decided", start, limit, is_ready_to_apply), limit))
-        now, members = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
+        now, members, _ = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
         abandoned = self._listed(index, sorted(member for member in members if member > start), now, is_undecided)
         waiting = self._walk(index, "undecided", start, limit, is_undecided)
         return list(islice(heapq.merge(waiting, abandoned, key=self._sort_key), limit))
 
     def count(self, trigger: str) -> tuple[int, bool]:
         index = self._keys.index(trigger)
-        _, abandoned = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
-        return self._checked(self._query(index, [("ZCOUNT", index, "(0", "+inf")])[0]) + len(abandoned), True
+        _, abandoned, undecided = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
+        return undecided + len(abandoned), True
 
     def find(self, trigger: str, source: str | None, ids: Collection[str]) -> list[ParkedMessage]:
         index = self._keys.index(trigger)
@@ -92,26 +94,27 @@ class RedisParkedIndex:
             listed_at = now if self._keys.is_cluster else listed_at or now
             yield from self._read(index, keys, listed_at, is_undecided).values()
 
-    def _walk(self, index: bytes, part: str, start: tuple[int, bytes], size: int, predicate: Predicate) -> Iterator[Listed]:
+    def _walk(self, index: bytes, part: str, start: Member, size: int, predicate: Predicate) -> Iterator[Listed]:
         """Yield the messages in a part of the index that meet the predicate. A decided one that is running does not."""
         size = min(size, HEAD_SIZE)
         while True:
-            now, members = self._members(index, part, start, size)
+            now, members, _ = self._members(index, part, start, size)
             yield from self._listed(index, members, now, predicate)
             if len(members) < size:
                 return
             start, size = members[-1], max(size, READ_BATCH_SIZE)
 
-    def _members(self, index: bytes, part: str, start: tuple[int, bytes], size: int) -> tuple[int, list[tuple[int, bytes]]]:
-        """Run the script. Return the server's time, and the time and key of each member."""
-        now, members = self._checked(self._query(index, [("EVAL", SCRIPT, 1, index, part, size, *start)])[0])
-        return int(now), [(abs(int(float(score))), key) for key, score in zip(members[::2], members[1::2], strict=True)]
+    def _members(self, index: bytes, part: str, start: Member, size: int) -> tuple[int, list[Member], int]:
+        """Run the script. Return the server's time, the members, and the size of the undecided part."""
+        now, members, undecided = self._checked(self._query(index, [("EVAL", SCRIPT, 1, index, part, size, *start)])[0])
+        times = [abs(int(float(score))) for score in members[1::2]]
+        return int(now), list(zip(times, members[::2], strict=True)), undecided
 
     def _time_and_members(self, index: bytes, last: int) -> tuple[int, list[bytes]]:
         (seconds, microseconds), keys = map(self._checked, self._query(index, [("TIME",), ("ZRANGE", index, 0, last)]))
         return int(seconds) * 1_000_000 + int(microseconds), keys
 
-    def _listed(self, index: bytes, members: Sequence[tuple[int, bytes]], now: int, predicate: Predicate) -> list[Listed]:
+    def _listed(self, index: bytes, members: Sequence[Member], now: int, predicate: Predicate) -> list[Listed]:
         messages = self._read(index, [key for _, key in members], now, predicate)
         return [(time, messages[key]) for time, key in members if key in messages]
 
