@@ -34,6 +34,7 @@ from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
 from jmsclient.transport.redaction import redact
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again, outgoing_of
+from jmsclient.worker.trigger_names import default_trigger_name
 
 if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
@@ -264,7 +265,10 @@ def current_user() -> str:
 
 def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, source: str | None, id_: str) -> ParkedMessage:
     """Return the parked message with this id, whether decided or not. Raises an error unless exactly one matches."""
-    trigger = scope.resolve(trigger, id_) if trigger else None
+    if trigger and (default := default_trigger_name(trigger)) != trigger:
+        # Avoid listing the triggers if only the long name can be meant, because that reads every key on Redis.
+        is_short_name = store.find_parked(id_, default, source=source) and not _has_parked(store, trigger)
+        trigger = default if is_short_name else scope.resolve(trigger, id_)
     matches = store.find_parked(id_, trigger, source=source) or _find_escaped(store, trigger, source, id_)
     unique = {(message.trigger, message.source): message for message in matches}
     candidates = list(unique.values())
@@ -286,6 +290,10 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
         sources = ", ".join(sorted(message.source for message in candidates))
         raise ConfigurationError(f"{id_!r} is parked under several id sources ({sources}); give --source")
     return candidates[0]
+
+
+def _has_parked(store: DocumentHistory, trigger: str) -> bool:
+    return any(next(store.scan_parked(trigger, decided=decided, page_size=1), None) for decided in (False, True))
 
 
 def _find_escaped(store: DocumentHistory, trigger: str | None, source: str | None, id_: str) -> list[ParkedMessage]:

@@ -10,15 +10,14 @@ import logging
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import partial
 
 from jmsclient.destination import Destination, parse_destination, with_display_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit, emit_messages
-from jmsclient.history.contract import NO_LIMIT, DocumentHistory, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify, owner_of
 from jmsclient.operations.console.deployment import Deployment
@@ -55,8 +54,6 @@ RESULT_TEXTS = {
     "look": "loaded",
 }
 """Maps each action to the text that reports its success."""
-ParkedIndex = Callable[[str], dict[tuple[str, str], tuple[DocumentHistory, ParkedMessage]]]
-"""A function that returns a trigger's parked messages with their histories, by id and source."""
 
 
 def settle_dead_letters(
@@ -190,9 +187,8 @@ class ConsoleActions:
                 with self._settle_lock:
                     self._retry_or_drop(action, target)
             else:
-                parked = cache(self._parked_by_id)
                 for key in dict.fromkeys(request.on):
-                    action.results[key] = self._perform_on_key(action, key, parked, worker_errors)
+                    action.results[key] = self._perform_on_key(action, key, worker_errors)
         finally:
             self._running.remove(action)
         done = [key for key, problem in action.results.items() if problem is None]
@@ -226,12 +222,12 @@ class ConsoleActions:
         """
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
-    def _perform_on_key(self, action: _RunningAction, key: str, parked: ParkedIndex, worker_errors: list[str]) -> str | None:
+    def _perform_on_key(self, action: _RunningAction, key: str, worker_errors: list[str]) -> str | None:
         """Perform the action on one key. Return None on success, or the reason for the failure."""
         request, by = action.request, action.by
         try:
             if request.act == SEND_AGAIN:
-                _send_again(parked, MessageKey.parse(key), by)
+                self._send_again(MessageKey.parse(key), by)
             elif request.act in MESSAGE_ACTIONS:
                 self._decide(MessageKey.parse(key), request.act, by)
             elif request.act in TRIGGER_ACTIONS:
@@ -254,12 +250,12 @@ class ConsoleActions:
                 return
         raise IllegalStateError(ALREADY_HANDLED)
 
-    def _parked_by_id(self, trigger: str) -> dict[tuple[str, str], tuple[DocumentHistory, ParkedMessage]]:
-        return {
-            (parked.id, parked.source): (history, parked)
-            for history in self._deployment.histories().values()
-            for parked in (*history.in_doubt(trigger), *history.decided(trigger, limit=NO_LIMIT))
-        }
+    def _send_again(self, key: MessageKey, by: str) -> None:
+        for history in self._deployment.histories().values():
+            for parked in history.find_parked(key.id, key.trigger, source=key.part):
+                send_again(history, parked, by)
+                return
+        raise IllegalStateError(ALREADY_HANDLED)
 
     def _pause_or_resume(self, action: str, destination: str) -> None:
         administration, (verb, _, kind) = self._deployment.connection().administration, action.partition("_")
@@ -312,12 +308,6 @@ class ConsoleActions:
         )
         step = TraceStep(time=started, source="console", event=event, details={"by": by})
         self._steps.extend((id_, step) for id_ in ids)
-
-
-def _send_again(parked: ParkedIndex, key: MessageKey, by: str) -> None:
-    if (match := parked(key.trigger).get((key.id, key.part))) is None:
-        raise IllegalStateError(ALREADY_HANDLED)
-    send_again(*match, by)
 
 
 def _subject(action: str, done: list[str]) -> str:

@@ -19,6 +19,7 @@ from jmsclient.errors import JmsClientError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.dead_letter import ERROR_TEXT
 from jmsclient.operations.browse import parked_message, properties_of
 from jmsclient.operations.console.actions import ConsoleActions
 from jmsclient.operations.console.contents import ContentFormatter
@@ -32,7 +33,6 @@ from jmsclient.operations.console.timeline import state_of, timeline_of
 from jmsclient.operations.refused_messages import Refusal
 from jmsclient.operations.trace import Trace
 from jmsclient.system.shell import command_line
-from jmsclient.trigger.execution.dead_letters import ERROR_TEXT
 from jmsclient.trigger.state.parked_sends import outgoing_of
 
 T = TypeVar("T")
@@ -266,7 +266,7 @@ def _dead_letter_row(letter: ListedLetter) -> Json:
 def _failure_fields(group: FailureGroup, letter: ListedLetter) -> Json:
     error_text = letter.message and properties_of(letter.message).get(ERROR_TEXT)
     return {
-        "text": group.summary["error"] + (f": {as_text(error_text)}" if error_text else ""),
+        "text": group.summary["error"] + (f": {as_text(error_text)}" if error_text else f". {group.summary['explanation']}"),
         "traceback": group.summary["traceback"],
     }
 
