@@ -120,7 +120,7 @@ class AmqpSession(TransportSession):
             )
         if self._context.queues is None:
             if destination.bindings or destination.offset is not None:
-                raise UnsupportedFeatureError(f"{destination}: bindings and offsets need RabbitMQ 4")
+                raise UnsupportedFeatureError(f"{display_name(destination)}: bindings and offsets need RabbitMQ 4")
             return None
         source = self._context.queues.declare_for_receiver(spec, deadline)
         if destination.offset is not None and source.type not in ("stream", None):

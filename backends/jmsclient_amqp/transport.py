@@ -337,7 +337,7 @@ class AmqpTransport(Transport):
 
     def _delete_temporary(self, future: SignalSafeFuture[None], address: str) -> None:
         if any(session.receives_from(address) for session in self._sessions):
-            future.fail(IllegalStateError(f"{address}: a consumer is open on it"))
+            future.fail(IllegalStateError(f"{display_name(address)}: a consumer is open on it"))
             return
         for node in self._temporary_nodes:
             if node.address == address and not node.deleted:

@@ -16,7 +16,7 @@ from typing import Any
 import jpype
 
 from jmsclient.concurrency.waits import WaitSteps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     InvalidDestinationError,
@@ -63,7 +63,7 @@ class JvmSender(Sender):
     def __init__(self, slot: Slot, destination: Destination, *, transacted: bool) -> None:
         self._slot = slot
         self._context = slot.context
-        self._address = destination.address
+        self._name = display_name(destination)
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
         self._session: Any = None
@@ -81,7 +81,7 @@ class JvmSender(Sender):
         except jpype.JException as exception:
             is_temporary = isinstance(self._target, self._context.api.TemporaryQueue)
             if is_temporary and isinstance(self._context.translate(exception), InvalidDestinationError):
-                raise TemporaryQueueGoneError(f"the temporary queue {self._address} has gone") from None
+                raise TemporaryQueueGoneError(f"the temporary queue {self._name} has gone") from None
             raise
 
     def _ensure_producer(self) -> None:
@@ -99,19 +99,17 @@ class JvmSender(Sender):
         deadline = None if deadline is None or room_deadline is None else max(deadline, room_deadline)
         future = self._slot.executor.submit(partial(self._send_all, progress))
         try:
-            yield from future.wait_in_steps(deadline, f"sending to {self._address}")
+            yield from future.wait_in_steps(deadline, f"sending to {self._name}")
         except JmsClientError as error:
             attempted, confirmed = progress.cancel(), [receipt.message_id for receipt in progress.receipts]
             is_outcome_unknown = isinstance(error, ConnectionLostError | RequestTimeoutError) or type(error) is JmsClientError
             if not attempted and isinstance(error, RequestTimeoutError):
-                raise ResourceAllocationError(
-                    f"{self._address} is full or the broker is not responding; nothing was sent"
-                ) from error
+                raise ResourceAllocationError(f"{self._name} is full or the broker is not responding; nothing was sent") from error
             if not confirmed and not (attempted and is_outcome_unknown):
                 raise
             ids = [content.message_id or "" for content in messages]
             end = attempted if is_outcome_unknown else len(confirmed)
-            raise SendError(f"{self._address}: {error}", confirmed, ids[len(confirmed) : end], ids[end:]) from error
+            raise SendError(f"{self._name}: {error}", confirmed, ids[len(confirmed) : end], ids[end:]) from error
         finally:
             progress.cancel()
         return progress.receipts

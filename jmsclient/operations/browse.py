@@ -37,7 +37,7 @@ def can_hold_messages(address: str) -> bool:
 
 
 def parked_message(parked: ParkedMessage) -> Message:
-    """Decode the copy of a message that a history has parked. Raises MessageFormatError if the copy is unreadable."""
+    """Decode a parked message. Raises MessageFormatError if it is unreadable."""
     content = SetContent(parked.id, parked.envelope) if parked.source == SET_SOURCE else envelope.decode(parked.envelope)
     return Message.received(content, parked.delivery_count)
 

@@ -150,17 +150,17 @@ class DeadLetterQueue:
             group = messages[start : start + TRANSACTION_SIZE]
             contents = [message.content for message in group]
             route = self._core.transport.check_queue(target, contents, self._deadline())
-            copies = self._copies(group, route, delay)
+            outgoing = self._outgoing(group, route, delay)
             try:
-                self._send_and_accept(group, partial(self._senders.send, route, copies))
+                self._send_and_accept(group, partial(self._senders.send, route, outgoing))
             except SendError as error:
                 if not self._transacted:
-                    self.drop(_confirmed(group, copies, error))
+                    self.drop(_confirmed(group, outgoing, error))
                 raise
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send the messages to a topic or exchange, and leave the dead letters on this queue."""
-        self._send_and_accept([], partial(self._senders.send, target, self._copies(messages, target, delay)))
+        self._send_and_accept([], partial(self._senders.send, target, self._outgoing(messages, target, delay)))
 
     def drop(self, messages: Sequence[Message]) -> None:
         """Delete the messages from this queue."""
@@ -239,19 +239,19 @@ class DeadLetterQueue:
                 self._session.rollback(redelivery_delay=0.0, deadline=self._deadline())
             raise
 
-    def _copies(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
+    def _outgoing(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
         now = self._clock.wall()
-        copies = [
+        outgoing = [
             faithful_copy(message.content, target.address, self._id_generator.next, self._untrusted_origin_properties(message))
             for message in messages
         ]
-        for copy in copies:
-            copy.persistent = SendOptions(target, persistent=copy.persistent, delivery_delay=delay).persistent
+        for content in outgoing:
+            content.persistent = SendOptions(target, persistent=content.persistent, delivery_delay=delay).persistent
             if self._capabilities.assigns_message_ids:
-                keep_identity(copy)
+                keep_identity(content)
             if delay:
-                copy.timestamp, copy.delivery_time = now, now + delay
-        return copies
+                content.timestamp, content.delivery_time = now, now + delay
+        return outgoing
 
     def _untrusted_origin_properties(self, message: Message) -> dict[str, None]:
         return dict.fromkeys(unproven_properties(message.content, self._queue, **self._origin_evidence(message)))
@@ -289,7 +289,7 @@ def _ignore_expiry(arrivals: Sequence[Arrival]) -> None:
         arrival.expires_at = None
 
 
-def _confirmed(messages: Sequence[Message], copies: Sequence[PlainContent], error: SendError) -> list[Message]:
-    """Return the messages whose copies the broker confirmed. Messages that share an id count only if all were confirmed."""
-    unconfirmed = Counter(copy.message_id for copy in copies) - Counter(error.confirmed)
-    return [message for message, copy in zip(messages, copies, strict=True) if copy.message_id not in unconfirmed]
+def _confirmed(messages: Sequence[Message], outgoing: Sequence[PlainContent], error: SendError) -> list[Message]:
+    """Return the messages whose sends the broker confirmed. Messages that share an id count only if all were confirmed."""
+    unconfirmed = Counter(content.message_id for content in outgoing) - Counter(error.confirmed)
+    return [message for message, content in zip(messages, outgoing, strict=True) if content.message_id not in unconfirmed]

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.events import as_json
 from jmsclient.history import DocumentHistory, Entry
@@ -107,7 +107,7 @@ class Trace:
             try:
                 self._steps += list(self._broker_steps(connection, destination))
             except JmsClientError as error:
-                self.gaps.append(f"{destination} cannot be browsed: {error}")
+                self.gaps.append(f"{display_name(destination)} cannot be browsed: {error}")
 
     def query_history(self, history: DocumentHistory) -> bool:
         """Add the steps from each trigger's history entry for the message. Return whether there was any entry."""

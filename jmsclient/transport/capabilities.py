@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import InvalidDestinationError
 
 ReplyRule = Literal["jms", "ibm_mq", "webmethods"]
@@ -99,4 +99,6 @@ class Capabilities:
             InvalidDestinationError: The backend would ignore its JNDI name or vendor properties.
         """
         if (destination.jndi or destination.properties) and not self.destination_properties:
-            raise InvalidDestinationError(f"{destination}: jndi and vendor properties need a Java client; remove them")
+            raise InvalidDestinationError(
+                f"{display_name(str(destination))}: jndi and vendor properties need a Java client; remove them"
+            )

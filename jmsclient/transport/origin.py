@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient.message.content import Content
 from jmsclient.message.copies import ORIGINAL_ID
@@ -98,7 +98,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
         and plain_destination(stated_origin).name not in moves.pop().aliases
     ):
         raise InvalidDestinationError(
-            f"it names {stated_origin!r:.200} as its origin, but the broker's record names {destination.address}"
+            f"it names {display_name(stated_origin)!r:.200} as its origin, but the broker recorded {display_name(destination)}"
         )
     return Origin(destination, by_worker=False)
 

@@ -69,7 +69,7 @@ class Lane:
     ) -> None:
         """Open the session and the receiver. Errors of the transport propagate.
 
-        Only a trigger's first lane (`is_first`) polls for decided copies and calls the monitor. For `pool_role` and `resume`, see
+        Only a trigger's first lane (`is_first`) polls for decided messages and calls the monitor. For `pool_role` and `resume`, see
         `ReceiverSpec`. `urls` are those of `transport`, in case the lane needs a connection of its own.
         """
         self._clock = clock

@@ -359,7 +359,7 @@ class RunningTrigger:
             pool.set_suspended(False, lambda pipeline: pipeline.resume(actor))
 
     def _on_set_complete(self) -> None:
-        """Make the first lane poll for decided copies, because a join set may have become complete."""
+        """Make the first lane poll for decided messages, because a join set may have become complete."""
         for lane in self._lanes[:1]:
             lane.pipeline.poll_decided()
 
@@ -381,7 +381,7 @@ class RunningTrigger:
     def disable(self, grace: Duration = 3.0, actor: str = "application") -> int:
         """Close the trigger's consumer, which requeues its buffered and running messages. Idempotent.
 
-        Unfinished handlers keep their leases and may complete, so the redelivered copies do not run twice.
+        Unfinished handlers keep their leases and may complete, so the redelivered messages do not run twice.
 
         Args:
             grace: Seconds to wait for running handlers first.

@@ -55,7 +55,7 @@ class TriggerSettings(TypedDict, total=False):
     durable history, else "dead_letter".
     """
     in_progress: InProgressPolicy
-    """The action for a copy of a running message: "redeliver" (default) to check again later, or "in_doubt"."""
+    """The action for a duplicate of a running message: "redeliver" (default) to check again later, or "in_doubt"."""
     history_unavailable: HistoryUnavailablePolicy
     """The behaviour while the history is down. "suspend" (default) pauses until it recovers, "run" decides as if there were no
     history, "in_doubt" treats messages as In Doubt, and "resolver" calls the resolver for each.

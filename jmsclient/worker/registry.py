@@ -96,7 +96,7 @@ class TriggerRegistry:
     def _check_names(self, names: Collection[str]) -> None:
         for name in names:
             if name in self.definitions:
-                raise ConfigurationError(f"trigger {name!r} is declared twice: give the second one a name=")
+                raise ConfigurationError(f"trigger {display_name(name)!r} is declared twice: give the second one a name=")
         for parent in self._parents:
             parent._check_names(names)
 
@@ -119,7 +119,9 @@ class TriggerRegistry:
     def keep_only(self, names: Collection[str]) -> None:
         """Remove all other triggers. Raises ConfigurationError if one of `names` is not declared."""
         for name in set(names) - self.definitions.keys():
-            raise ConfigurationError(f"trigger {name!r} was removed from the module after startup; restart jmsclient run")
+            raise ConfigurationError(
+                f"trigger {display_name(name)!r} was removed from the module after startup; restart jmsclient run"
+            )
         self.definitions = {name: self.definitions[name] for name in names}
 
     def settings_of(self, trigger: str, flags: SettingsSource) -> SettingsSource:

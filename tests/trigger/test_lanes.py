@@ -253,7 +253,7 @@ def test_message_claimed_by_the_same_trigger_is_rechecked_once_and_then_deferred
 
     with worker:
         trigger = worker.triggers[Q]
-        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.copy_waiters.new_token())
+        history.claim(Q, "1", source="uuid", lease=7.0, token=trigger.pipeline._parts.in_flight.duplicate_waiters.new_token())
         backend.deliver(Q, Message("first", properties={"uuid": "1"}))
         wait_until(lambda: trigger.counters["in_progress"] == 2)
         backend.deliver(Q, [Message("other", properties={"uuid": str(number)}) for number in range(2, 6)])

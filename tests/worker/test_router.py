@@ -44,7 +44,7 @@ def test_include_with_a_name_clash_adds_no_trigger():
     worker.trigger("b")(ignore)
     for name in "ab":
         router.trigger(name)(ignore)
-    with pytest.raises(ConfigurationError, match="'queue:///b' is declared twice"):
+    with pytest.raises(ConfigurationError, match="'b' is declared twice"):
         worker.include(router)
     assert list(config_of(worker).declared()) == ["queue:///b"]
 

@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
-from jmsclient.destination import Queue, Topic
+from jmsclient.destination import Queue, Topic, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     JmsClientError,
@@ -308,7 +308,7 @@ class AmqpReceiver(Receiver):
             self._has_warned_of_persistent = True
             address = self.spec.destination.address
             text = (
-                f"{address} is declared persistence=NON, but a persistent message arrived; "
+                f"{display_name(address)} is declared persistence=NON, but a persistent message arrived; "
                 "with read ahead, a crash loses such messages too"
             )
             emit("amqp", "persistent_taken", text, level=logging.WARNING, destination=address)
@@ -424,8 +424,8 @@ class AmqpReceiver(Receiver):
             return
         address = self.spec.destination.address
         text = (
-            f"the broker took back {len(expired)} unacknowledged messages of {address} after its consumer timeout and will "
-            "redeliver them; acknowledge sooner, or raise the queue's consumer-timeout"
+            f"the broker took back {len(expired)} unacknowledged messages of {display_name(address)} after its consumer timeout "
+            "and will redeliver them; acknowledge sooner, or raise the queue's consumer-timeout"
         )
         emit("amqp", "consumer_timeout", text, level=logging.WARNING, destination=address, count=len(expired))
         self._settle(expired, RELEASE)

@@ -371,7 +371,13 @@ class AmqpSender(Sender):
         """
         if not self._blocked:
             address = self._destination.address
-            emit("amqp", "blocked", f"a send to {address} waits: {BLOCKS_PUBLISHERS}", level=logging.WARNING, destination=address)
+            emit(
+                "amqp",
+                "blocked",
+                f"a send to {display_name(address)} waits: {BLOCKS_PUBLISHERS}",
+                level=logging.WARNING,
+                destination=address,
+            )
         self._blocked = self._paused = True
         self._loop.call_later(ALARM_INTERVAL, self._resume)
 

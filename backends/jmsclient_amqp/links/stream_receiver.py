@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final, cast
 from zlib import crc32
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, Verb
 from jmsclient_amqp.codec.checksums import bare_message, may_have_checksum
@@ -205,4 +206,5 @@ class StreamReceiver(RedeliveringReceiver):
 
     def _warn(self, problem: str) -> None:
         address = self.spec.destination.address
-        emit("amqp", "stream_position", f"the consumer of stream {address} {problem}", level=logging.WARNING, destination=address)
+        text = f"the consumer of stream {display_name(address)} {problem}"
+        emit("amqp", "stream_position", text, level=logging.WARNING, destination=address)

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Literal
 
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
@@ -160,7 +160,7 @@ class RemoteSender(Sender):
     def __init__(self, connection: ClientConnection, number: int, destination: Destination) -> None:
         self._connection = connection
         self._number = number
-        self._address = destination.address
+        self._name = display_name(destination)
 
     @waits
     def send(
@@ -192,7 +192,7 @@ class RemoteSender(Sender):
                 connection.call, "send", deadline, pieces=pieces, sender=self._number, room=quota_timeout, confirm=confirm_timeout
             )
         except (ConnectionLostError, RequestTimeoutError) as error:
-            raise SendError(f"{self._address}: {error}", in_doubt=ids) from error
+            raise SendError(f"{self._name}: {error}", in_doubt=ids) from error
         return [Receipt(message_id) for message_id in sent_ids]
 
     def close(self, deadline: float | None) -> None:

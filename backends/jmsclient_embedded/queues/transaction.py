@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from jmsclient.destination import display_name
 from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import QueueEntry
 from jmsclient_embedded.store.rows import Columns
@@ -49,8 +50,8 @@ class SessionTransaction:
         """
         acknowledged = self.accepted.get(dispatch_queue, {}).pop(entry.sequence, None) is not None
         if not accepted and (acknowledged or entry.delivery.handed_over):
-            address = dispatch_queue.destination.address
-            self.rollback_reason = f"an administrator removed message {entry.content.message_id} of {address} from the transaction"
+            name = display_name(dispatch_queue.destination)
+            self.rollback_reason = f"an administrator removed message {entry.content.message_id} of {name} from the transaction"
 
     def take(self) -> SessionTransaction:
         """Return the recorded work as a new object, and reset this transaction to empty."""

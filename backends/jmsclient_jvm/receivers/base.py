@@ -179,7 +179,7 @@ class PollingReceiver(Receiver):
 
     def _fail(self, error: JmsClientError) -> None:
         address = self.spec.destination.address
-        is_new, self._problem = self._problem is None, f"cannot receive from {address}: {error}"
+        is_new, self._problem = self._problem is None, f"cannot receive from {display_name(address)}: {error}"
         if is_new:
             text = f"{self._problem}; this consumer waits and resumes by itself"
             emit("connection", "receive_failed", text, level=logging.WARNING, destination=address)
@@ -190,7 +190,13 @@ class PollingReceiver(Receiver):
     def _clear_problem(self) -> None:
         self._problem, self._backoff = None, 0.0
         address = self.spec.destination.address
-        emit("connection", "receive_resumed", f"receiving from {address} again", level=logging.WARNING, destination=address)
+        emit(
+            "connection",
+            "receive_resumed",
+            f"receiving from {display_name(address)} again",
+            level=logging.WARNING,
+            destination=address,
+        )
 
     def _pause(self, seconds: float) -> None:
         self._is_backing_off = True
@@ -242,7 +248,7 @@ class PollingReceiver(Receiver):
             return PrefetchingSlot(self._context, mode)
         except jpype.JException as error:
             address, reason = self.spec.destination.address, self._context.translate(error)
-            text = f"read ahead from {address} is slower, because a second connection was refused: {reason}"
+            text = f"read ahead from {display_name(address)} is slower, because a second connection was refused: {reason}"
             emit("connection", "prefetch_unavailable", text, level=logging.WARNING, destination=address)
             return None
 

@@ -16,6 +16,7 @@ from functools import partial
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.destination import display_name
 from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
@@ -268,7 +269,9 @@ class PooledReceiver(PollingReceiver):
 
     def _report_failed_settlement(self, error: JmsClientError) -> None:
         address = self.spec.destination.address
-        text = self._lost_acknowledgement = f"a message of {address} could not be settled and will be redelivered: {error}"
+        text = self._lost_acknowledgement = (
+            f"a message of {display_name(address)} could not be settled and will be redelivered: {error}"
+        )
         emit("connection", "settlement_failed", text, level=logging.WARNING, destination=address)
 
     def _reuse(self, slot: ConsumerSlot) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import weakref
 
+from jmsclient.destination import display_name
 from jmsclient.events import emit_messages
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
@@ -76,7 +77,7 @@ class BufferSweeper:
             if entries:
                 ids, ages = zip(*entries, strict=True)
                 address = consumer.destination.address
-                text = f"of {address} {outcome} after {max(ages):.1f} s in the buffer of {consumer!r}"
+                text = f"of {display_name(address)} {outcome} after {max(ages):.1f} s in the buffer of {consumer!r}"
                 emit_messages("consumer", "purged", text, ids, destination=address, age=max(ages), kept=kept)
 
     def _release_idle(self, consumer: ConsumerCore) -> None:

@@ -7,7 +7,7 @@ from dataclasses import fields, replace
 from functools import lru_cache, partial
 from typing import Any, get_type_hints
 
-from jmsclient.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, parse_destination
+from jmsclient.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError
 from jmsclient.jms.settings.tables import (
     TableValue,
@@ -104,7 +104,7 @@ class DestinationSettings:
         if (name := values.get("name")) is not None:
             base = parse_destination(name.value if "://" in name.value else f"{destination.scheme}:///{name.value}")
             if base.scheme != destination.scheme:
-                raise ConfigurationError(f"{name.origin} names a {base.scheme}, but the code uses {destination.address}")
+                raise ConfigurationError(f"{name.origin} names a {base.scheme}, but the code uses {display_name(destination)}")
         changes = {attribute: values[key].value for key, attribute in FLAGS.items() if key in values}
         changes |= {
             field.name: value for field in fields(destination) if (value := getattr(destination, field.name)) != field.default

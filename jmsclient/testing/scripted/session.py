@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.testing.scripted.links import ScriptedReceiver, ScriptedSender
 from jmsclient.testing.scripted.state import ScriptedTransaction
@@ -40,7 +40,7 @@ class ScriptedSession(TransportSession):
         with self.transport.state.lock:
             self._check()
             if self.transport.state.temporaries.get(spec.destination.address, self.transport) is not self.transport:
-                raise InvalidDestinationError(f"{spec.destination.address}: a temporary queue of another connection")
+                raise InvalidDestinationError(f"{display_name(spec.destination)}: a temporary queue of another connection")
             receiver = ScriptedReceiver(self, spec, sink)
             self.receivers.append(receiver)
             self.transport.receivers.append(receiver)
@@ -104,7 +104,7 @@ class ScriptedSession(TransportSession):
         with state.lock:
             self._check()
             if any(receiver.address == destination.address for receiver in self.transport.receivers):
-                raise IllegalStateError(f"{destination.address}: a consumer is open on it")
+                raise IllegalStateError(f"{display_name(destination)}: a consumer is open on it")
             state.temporaries.pop(destination.address, None)
             state.queues.drop(destination.address)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from jmsclient.clock import Clock, Wakeup, earlier
 from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, waits
-from jmsclient.destination import Destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.message import Content
@@ -255,7 +255,7 @@ class ReconnectingTransport(Transport):
             emit(
                 "connection",
                 "receiver_lost",
-                f"{address}: {error or 'closed by the broker'}; reopening the consumer",
+                f"{display_name(address)}: {error or 'closed by the broker'}; reopening the consumer",
                 level=logging.WARNING,
             )
         name = f"jmsclient-reopen-{self._urls.name}"

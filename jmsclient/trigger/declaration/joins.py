@@ -72,12 +72,12 @@ class SetContent(Content):
 
     __slots__ = ("activation", "kind", "members", "message_id")
 
-    def __init__(self, activation_id: str, copy: bytes) -> None:
-        """Decode the set's messages from `copy`, their stored form. Raises MessageFormatError if they are unreadable."""
+    def __init__(self, activation_id: str, frames: bytes) -> None:
+        """Decode the set's messages from `frames`, their stored form. Raises MessageFormatError if they are unreadable."""
         self.activation = activation_id
         self.message_id = activation_id
         self.kind = MessageKind.STREAM
-        self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(copy)]
+        self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(frames)]
 
     def header(self, name: str) -> Any:
         return None if name == "content_type" else self.members[0].header(name)  # a content type describes only a member's body

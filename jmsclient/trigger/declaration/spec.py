@@ -150,7 +150,7 @@ class Declaration:
         self._check_topic()
         if self.policy == "park" and not self.durable:
             raise ConfigurationError(
-                f"trigger {display_name(self.name)!r}: in_doubt='park' keeps a full copy in the history, which must be durable; "
+                f"trigger {display_name(self.name)!r}: in_doubt='park' stores messages in the history, which must be durable; "
                 "use history='sqlite:FILE' or 'redis://…', or in_doubt='dead_letter'"
             )
 

@@ -31,7 +31,7 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
         transport.check_destination(destination, deadline)
     except ConfigurationError as error:
         text = (
-            f"trigger {display_name(name)!r}: failed messages cannot be copied to its error destination "
+            f"trigger {display_name(name)!r}: failed messages cannot be dead-lettered to its error destination "
             f"{display_name(destination)}. Create it and allow this user to send to it, or set error_destination. {error}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)

@@ -187,7 +187,7 @@ class Publisher:
     def dead_letter(
         self, destination: Destination, message: Message, properties: dict[str, Any], deadline: float | None = None
     ) -> None:
-        """Send a copy of a message with its original id, priority and persistence, and with the added failure `properties`.
+        """Send a dead letter with the message's original id, priority and persistence, and with the added failure `properties`.
 
         Wait for send capacity until `deadline`. An unreadable message is replaced by its placeholder.
         """
@@ -197,7 +197,7 @@ class Publisher:
         try:
             destination = self._transport.check_queue(destination, [content], self._clock.deadline(SEND_TIMEOUT))
         except NotAQueueError:
-            # The destination is a topic. Publish the copy for its subscribers, although a topic cannot store the failed message.
+            # The destination is a topic. Publish the dead letter for its subscribers, although a topic cannot store it.
             with suppress(JmsClientError):
                 self._send(destination, [content], deadline)
             raise

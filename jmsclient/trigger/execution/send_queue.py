@@ -368,7 +368,7 @@ def _give_up(publication: Publication, kind: type[SendInDoubtError], cause: Base
 
 
 def _unconfirmed(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> SendInDoubtError:
-    error = kind(f"to {publication.parts[0].destination.address}: {cause or 'the trigger stopped waiting for the broker'}")
+    error = kind(f"to {display_name(publication.parts[0].destination)}: {cause or 'the trigger stopped waiting for the broker'}")
     error.__cause__ = cause
     return error
 

@@ -137,7 +137,7 @@ class AdmissionControl:
         return buffered or self._intake.idle or self._may_take_decided()
 
     def fetch_between_commits(self) -> None:
-        """Resume fetching in an idle `one_per_commit` lane, unless a decided copy goes first or the trigger is stopping."""
+        """Resume fetching in an idle `one_per_commit` lane, unless a decided message goes first or the trigger is stopping."""
         if (self._owed or not self._decided) and not self._shutdown.requested:
             self._flow_control.resume_fetching()
 
@@ -147,7 +147,7 @@ class AdmissionControl:
             return 0
         if self._is_serial:
             for item in self._in_flight.running.values():
-                if (item.call.error is not None or item.copying) and not item.unsendable:
+                if (item.call.error is not None or item.dead_lettering) and not item.unsendable:
                     return 0  # the failed message may be retried or released, and no later message may overtake it
         calls = self._executor.busy + len(self._sends)
         capacity = max(0, self._concurrency - calls) * self._batch if self._batch > 1 else self._capacity - calls

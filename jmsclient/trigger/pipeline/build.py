@@ -67,7 +67,7 @@ class MessageSource:
 def build_pipeline(
     context: TriggerContext, source: MessageSource, publisher: Publisher, lane_group: LaneGroup, waker: Waker, *, is_first: bool
 ) -> Pipeline:
-    """Return a pipeline that is not started. Only a trigger's first lane polls for decided copies and calls the monitor."""
+    """Return a pipeline that is not started. Only a trigger's first lane polls for decided messages and calls the monitor."""
     declaration, transport, intake, transaction = context.declaration, source.transport, source.intake, source.transaction
     error_destination = declaration.error_destination or source.error_destination
     ready: list[WorkItem | ResolverCall] = []
@@ -83,7 +83,7 @@ def build_pipeline(
         context,
         intake,
         source.unseen,
-        copy_waiters=lane_group.copy_waiters,
+        duplicate_waiters=lane_group.duplicate_waiters,
         peer=lambda: transport.peer,
         flush=source.session.flush,
         commit=None if transaction is None else transaction.commit_settlements,
@@ -198,7 +198,7 @@ def build_pipeline(
         lane_group=lane_group,
         waker=waker,
     )
-    lane_group.copy_waiters.add_lane(in_flight.running, claim_batcher.waiting)
+    lane_group.duplicate_waiters.add_lane(in_flight.running, claim_batcher.waiting)
     return Pipeline(context, parts, error_destination=error_destination, durations=durations)
 
 

@@ -57,7 +57,7 @@ class ClaimBatcher:
         self._duplicate_policy = duplicate_policy
         self._policy_runner = policy_runner
         self._start = start
-        self._new_token = in_flight.copy_waiters.new_token
+        self._new_token = in_flight.duplicate_waiters.new_token
         self._warned_no_id = False
         declaration = self._declaration = context.declaration  # cache the settings that are needed for every message
         self._checks_persistent = context.history is not None
@@ -245,7 +245,7 @@ class ClaimBatcher:
         running = in_flight.running
         for item in items:
             # Add the message to `running` before removing it from `waiting`, because another lane may search both at any time
-            # (`CopyWaiters.has_run_ended`).
+            # (`DuplicateWaiters.has_run_ended`).
             running[id(item)] = item
             del waiting[item.token]
         if (

@@ -1,7 +1,7 @@
 """Holds unsettled messages outside the buffer.
 
-There are two kinds. A *copy* is another delivery of a message that is still running, and is checked against the history again
-later. A failed message waits to be released.
+There are two kinds. A *duplicate* is another delivery of a message that is still running, and is checked against the history
+again later. A failed message waits to be released.
 
 Requires the pipeline lock. Rules: IF-12, TR-67.
 """
@@ -46,7 +46,7 @@ class DeferredMessages:
         self._max_hold = math.inf if hold_limit is None else hold_limit / 2
         self._has_paused_fetching = False
         self._sequence = count()
-        self._copies: list[tuple[float, int, Arrival, Key]] = []
+        self._duplicates: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
         # The history keys of running messages that have ended while another delivery waited for them. Any thread may append.
         self._ended_keys: deque[Key] = deque()
@@ -60,7 +60,7 @@ class DeferredMessages:
         """
 
     def __len__(self) -> int:
-        return len(self._copies) + len(self._failed)
+        return len(self._duplicates) + len(self._failed)
 
     def _pause_if_full(self) -> bool:
         """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""
@@ -73,7 +73,7 @@ class DeferredMessages:
     @property
     def arrivals(self) -> list[Arrival]:
         """All deferred messages, in no particular order."""
-        return [arrival for _, _, arrival, _ in self._copies] + [item.arrival for _, _, item, _ in self._failed]
+        return [arrival for _, _, arrival, _ in self._duplicates] + [item.arrival for _, _, item, _ in self._failed]
 
     def add_failed(self, item: WorkItem, outcome: Outcome, wait: float) -> None:
         """Release a failed message with `outcome` after `wait` seconds, or at once if too many messages are deferred."""
@@ -94,19 +94,19 @@ class DeferredMessages:
         owner = None if item.entry is None else item.entry.owner
         self._report_blocking(item, delay, f"is running in {owner or 'another worker'} and will be checked again")
         key = (item.id, item.source)
-        in_flight.copy_waiters.add(key, self._on_original_ended)
+        in_flight.duplicate_waiters.add(key, self._on_original_ended)
         if self._has_just_ended(item):
             delay = 0.0
-        heapq.heappush(self._copies, (self._clock.monotonic() + delay, next(self._sequence), arrival, key))
+        heapq.heappush(self._duplicates, (self._clock.monotonic() + delay, next(self._sequence), arrival, key))
 
     def take(self, now: float, limit: int) -> list[Arrival]:
         """Remove and return up to `limit` messages that are due to be checked again."""
         if self._ended_keys:
-            self._expedite_unblocked_copies(now)
+            self._expedite_unblocked_duplicates(now)
         arrivals: list[Arrival] = []
-        while self._copies and self._copies[0][0] <= now and len(arrivals) < limit:
-            _, _, arrival, key = heapq.heappop(self._copies)
-            self._in_flight.copy_waiters.remove(key, self._on_original_ended)
+        while self._duplicates and self._duplicates[0][0] <= now and len(arrivals) < limit:
+            _, _, arrival, key = heapq.heappop(self._duplicates)
+            self._in_flight.duplicate_waiters.remove(key, self._on_original_ended)
             arrivals.append(arrival)
         return arrivals
 
@@ -126,9 +126,9 @@ class DeferredMessages:
         if len(self) and release_all:
             for arrival in self.take_all():
                 self._in_flight.queue_settlement(arrival, RELEASE)
-        elif self._copies and self._max_hold < math.inf and self._next_release_time() <= now:
+        elif self._duplicates and self._max_hold < math.inf and self._next_release_time() <= now:
             self._release(now)
-        any_due = not len(self) or bool(self._copies and (self._ended_keys or self._copies[0][0] <= now))
+        any_due = not len(self) or bool(self._duplicates and (self._ended_keys or self._duplicates[0][0] <= now))
         while self._failed and self._failed[0][0] <= now:
             _, _, item, outcome = heapq.heappop(self._failed)
             self._in_flight.release(item, outcome)
@@ -143,11 +143,11 @@ class DeferredMessages:
         `can_take` is whether a handler is free for a message that is rechecked.
         """
         deadlines = [self._failed[0][0]] if self._failed else []
-        if not self._copies:
+        if not self._duplicates:
             return deadlines
         deadlines += [] if self._max_hold == math.inf else [self._next_release_time()]
         if can_take:
-            deadlines.append(0.0 if self._ended_keys else self._copies[0][0])
+            deadlines.append(0.0 if self._ended_keys else self._duplicates[0][0])
         return deadlines
 
     def _report_blocking(self, item: WorkItem, seconds: float, description: str) -> None:
@@ -186,7 +186,7 @@ class DeferredMessages:
             entry is None
             or not entry.lease_alive
             or entry.token in self._rechecked_tokens
-            or not self._in_flight.copy_waiters.has_run_ended(entry.token)
+            or not self._in_flight.duplicate_waiters.has_run_ended(entry.token)
         ):
             return False
         self._rechecked_tokens.append(entry.token)
@@ -197,23 +197,23 @@ class DeferredMessages:
         self._ended_keys.append(key)
         self._wake()
 
-    def _expedite_unblocked_copies(self, now: float) -> None:
+    def _expedite_unblocked_duplicates(self, now: float) -> None:
         """Make each deferred delivery due now if the running delivery that it waits for has left the trigger."""
         ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
-        self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
-        heapq.heapify(self._copies)
+        self._duplicates = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._duplicates]
+        heapq.heapify(self._duplicates)
 
     def _take_matching(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
         """Remove and return the deliveries that wait to be rechecked and satisfy `predicate`, earliest first."""
-        removed = sorted((entry for entry in self._copies if predicate(entry[2])), key=lambda entry: entry[:2])
-        self._copies = [entry for entry in self._copies if not predicate(entry[2])]
-        heapq.heapify(self._copies)
+        removed = sorted((entry for entry in self._duplicates if predicate(entry[2])), key=lambda entry: entry[:2])
+        self._duplicates = [entry for entry in self._duplicates if not predicate(entry[2])]
+        heapq.heapify(self._duplicates)
         for _, _, _, key in removed:
-            self._in_flight.copy_waiters.remove(key, self._on_original_ended)
+            self._in_flight.duplicate_waiters.remove(key, self._on_original_ended)
         return [arrival for _, _, arrival, _ in removed]
 
     def _next_release_time(self) -> float:
-        return min(self._release_at(arrival) for _, _, arrival, _ in self._copies)
+        return min(self._release_at(arrival) for _, _, arrival, _ in self._duplicates)
 
     def _release_at(self, arrival: Arrival) -> float:
         if arrival.locked_until is None:

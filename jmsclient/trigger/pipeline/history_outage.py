@@ -146,7 +146,7 @@ class HistoryOutage:
     def _settle_overdue(self, now: float) -> None:
         """Settle the messages whose history writes are overdue, so that they do not block a trigger that keeps running (TR-50).
 
-        Parked copies and messages with unconfirmed sends keep waiting, because only the history can store them.
+        Parked messages and messages with unconfirmed sends keep waiting, because only the history can store them.
         """
         in_flight, history = self._in_flight, self._context.history
         assert history is not None

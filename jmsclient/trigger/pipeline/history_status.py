@@ -31,7 +31,7 @@ class HistoryStatus:
     def add_unclaimed(self, item: WorkItem) -> None:
         """Remember a message whose claim the history did not confirm.
 
-        If the message is a parked copy, release it instead, because the history still stores that copy.
+        Release a parked message instead, because the history still stores it.
         """
         if item.parked is not None:
             self._in_flight.release(item, RELEASE)

@@ -216,11 +216,11 @@ class Pipeline:
         self.post(end_suspension)
 
     def poll_decided(self) -> None:
-        """Poll for decided copies at once."""
+        """Poll for decided messages at once."""
         self.post(self._parts.decided.poll_now)
 
     def report_decided(self, *, found: bool) -> None:
-        """Report whether the history has decided copies. Repeat this regularly, because an idle loop then stops its own polls."""
+        """Report whether the history has decided messages. Repeat this regularly, because an idle loop then stops its own polls."""
         was_watched, self._parts.decided.is_watched = self._parts.decided.is_watched, True
         if found:
             self.poll_decided()
@@ -282,7 +282,7 @@ class Pipeline:
     def leave_group(self) -> None:
         """Remove this lane from the state that the trigger's lanes share. Call this after `join`."""
         parts = self._parts
-        parts.lane_group.copy_waiters.remove_lane(parts.in_flight.running)
+        parts.lane_group.duplicate_waiters.remove_lane(parts.in_flight.running)
         parts.lane_group.suspended.forget(parts.suspension)
         parts.lane_group.outages.forget(parts.outage)
 

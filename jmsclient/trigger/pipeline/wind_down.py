@@ -105,8 +105,8 @@ class WindDown:
 
     def _waiting(self) -> int:
         """Count the unacknowledged messages that no handler has seen."""
-        copies = sum(not (arrival.handed_over or arrival.settled) for arrival in self._deferred.arrivals)
-        return copies + self._intake.buffered - self._intake.buffered_taken
+        duplicates = sum(not (arrival.handed_over or arrival.settled) for arrival in self._deferred.arrivals)
+        return duplicates + self._intake.buffered - self._intake.buffered_taken
 
     def _call_duration(self) -> float:
         """Return the 90th percentile of recent call durations or, until a call has ended, the age of the oldest running call."""

@@ -53,9 +53,9 @@ from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.trigger.state.publication import Outgoing
 from jmsclient.trigger.state.work_item import WorkItem, body_hash
 
-COPY_RETRY_DELAY = 1.0
+SEND_RETRY_DELAY = 1.0
 """Seconds before the first retry of a dead letter that could not be sent."""
-MAX_COPY_DELAY = 30.0
+MAX_SEND_DELAY = 30.0
 """The upper limit in seconds of the doubling delay between attempts to send a dead letter.
 
 An error destination that is missing or forbidden is also skipped for this long.
@@ -79,7 +79,7 @@ class Disposal:
 
     Args:
         error_destination: The trigger's error destination, or else the broker's. None if neither is known.
-        fallback: The broker's error destination, used if the trigger's refuses copies.
+        fallback: The broker's error destination, used if the trigger's refuses dead letters.
         rejects: Returns whether the broker dead-letters rejected messages itself.
         entry_changed: The policy for a message that the history refuses to park.
     """
@@ -124,8 +124,8 @@ class Disposal:
     def dead_letter(self, item: WorkItem, reason: str, error: BaseException | None = None) -> PolicySteps:
         """Dead-letter a message.
 
-        Mark its entry `failed`, send a copy with the reason and the run's token to the error destination, mark the entry
-        `completed`, and acknowledge. A redelivery that finds a `failed` entry resumes at the copy, so a crash between these steps
+        Mark its entry `failed`, send the dead letter with the reason and the run's token, mark the entry
+        `completed`, and acknowledge. A redelivery that finds a `failed` entry resumes at the send, so a crash between these steps
         loses nothing.
         """
         _keep_failed_run(item)
@@ -139,7 +139,7 @@ class Disposal:
             reason, destinations = "delivery_limit", self.loop_of(item).exits()
         if destinations:
             yield from self.release(item, State.FAILED, reason=reason if reason.startswith(IN_DOUBT) else None)
-            refusal = yield from self._copy(item, destinations, reason, error)
+            refusal = yield from self._send_dead_letter(item, destinations, reason, error)
             if refusal is not None:
                 return refusal
             return MarkCompleted(LEGACY_FAILED if _stays_without_token(item) else DEAD_LETTERED)
@@ -153,7 +153,7 @@ class Disposal:
         return self.dead_letter(item, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
 
     def dead_letter_in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
-        """Copy an In Doubt message to the error destination, and acknowledge it.
+        """Dead-letter an In Doubt message, and acknowledge it.
 
         Its history entry stays unchanged, because the message has not failed (TR-34).
         """
@@ -164,7 +164,7 @@ class Disposal:
         destinations = self.loop_of(item).exits() if self._loop_has_ended(item) else self._destinations
         if not destinations:
             return (yield from self._reject_or_park(item, reason))
-        return (yield from self._copy(item, destinations, reason)) or FinalAction.ACCEPT
+        return (yield from self._send_dead_letter(item, destinations, reason)) or FinalAction.ACCEPT
 
     def loop_of(self, item: WorkItem) -> DeadLetterLoop:
         """Return a `DeadLetterLoop`, which shows how often the message has passed through dead letter exchanges."""
@@ -205,36 +205,36 @@ class Disposal:
         """
         return not self._has_fallback and self._broker_dead_letters()
 
-    def _copy(
+    def _send_dead_letter(
         self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None = None
     ) -> Generator[Any, Any, FinalAction | MarkCompleted | Redeliver | Defer | None]:
-        """Copy the message to an error destination. Return None once it is on a queue, or else the message's outcome.
+        """Send the dead letter to an error destination. Return None once it is on a queue, or else the message's outcome.
 
         The message stays unsettled between attempts, because the broker may delete it after too many redeliveries."""
-        item.copying = True
-        destinations, delay = list(destinations), COPY_RETRY_DELAY
-        while (refusal := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
+        item.dead_lettering = True
+        destinations, delay = list(destinations), SEND_RETRY_DELAY
+        while (refusal := (yield from self._attempt_send(item, destinations, reason, error))) is not None:
             is_taken = item.is_taken and not self._declaration.transacted
             if (_is_permanent(refusal) or is_taken) and (self._declaration.durable or (self._may_reject() and not is_taken)):
-                item.copying = False
+                item.dead_lettering = False
                 return (yield from self._reject_or_park(item, reason, error, refusal))
             item.unsendable = _is_invalid_message(refusal)
-            addresses = " or ".join(destination.address for destination in destinations)
-            text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a copy succeeds"
+            addresses = " or ".join(map(display_name, destinations))
+            text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a send succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
             if self._in_flight.stopping:
                 return Redeliver(RELEASE)
             will_be_redelivered = (
                 isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
             )
-            if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the copy
+            if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the send
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not is_taken):
                 return Redeliver(RELEASE)
-            delay = next_delay(delay, COPY_RETRY_DELAY, MAX_COPY_DELAY)
+            delay = next_delay(delay, SEND_RETRY_DELAY, MAX_SEND_DELAY)
         return None
 
-    def _attempt_copy(
+    def _attempt_send(
         self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None
     ) -> Generator[Any, Any, JmsClientError | None]:
         """Send the dead letter to the first destination that does not refuse it permanently. Return the last error, or None on
@@ -259,7 +259,7 @@ class Disposal:
             if isinstance(refusal.__cause__, NotAQueueError):
                 continue  # a RabbitMQ exchange routed this message to no queue, but may route the next message
             if not isinstance(refusal, NotAQueueError):
-                self._refusals[destination] = (self._clock.monotonic() + MAX_COPY_DELAY, refusal)
+                self._refusals[destination] = (self._clock.monotonic() + MAX_SEND_DELAY, refusal)
             elif len(destinations) > 1:
                 destinations.remove(destination)
         return refusal
@@ -267,7 +267,7 @@ class Disposal:
     def _reject(self, item: WorkItem, reason: str, error: BaseException | None = None) -> Redeliver:
         """Reject the message, so that the broker dead-letters it.
 
-        The broker's copy may lack the token of the failed run. The entry is therefore set to `retrying` afterwards, so that the
+        The broker's dead letter may lack the run's token. The entry is therefore set to `retrying` afterwards, so that the
         message runs if it is requeued.
         """
         after_release = None
@@ -311,9 +311,9 @@ class Disposal:
         *,
         properties: dict[str, PropertyValue] | None = None,
     ) -> PolicySteps:
-        """Store a copy of the message in the history, and acknowledge the message.
+        """Store the message in the history, and acknowledge it.
 
-        The copy gets the added `properties`. Any unconfirmed `outgoing` messages are stored with it atomically.
+        The parked message gets the added `properties`. Any unconfirmed `outgoing` messages are stored with it atomically.
         """
         item.renew_at = None
         if item.id is None:  # each parked message without an id gets a generated one (TR-32)
@@ -429,7 +429,7 @@ class Disposal:
         self._reported_refusals.add(destination.address)
         name = self._declaration.name
         if destination != destinations[-1]:
-            alternative = f"copied to {destinations[-1].address}"
+            alternative = f"sent to {display_name(destinations[-1])}"
         elif self._may_reject():
             alternative = "dead-lettered by the broker, without the reason"
         elif self._declaration.durable:
@@ -438,7 +438,7 @@ class Disposal:
             alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
         qualifier = "some " if _is_invalid_message(refusal) else ""
         text = (
-            f"trigger {display_name(name)!r}: {qualifier}failed messages cannot be copied to "
+            f"trigger {display_name(name)!r}: {qualifier}failed messages cannot be dead-lettered to "
             f"{display_name(destination)} ({refusal}): they are {alternative}"
         )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
@@ -485,7 +485,7 @@ def _envelope(content: Content, added_properties: dict[str, PropertyValue] | Non
 def _origin(item: WorkItem, source: Destination) -> str:
     """Return the address to which a dead letter is requeued.
 
-    For a composite destination (`a,b`), return the message's own queue, because otherwise every member queue would get a copy.
+    For a composite destination (`a,b`), return the message's own queue, because otherwise every member queue would get it.
     """
     # On IBM MQ, the queue manager part of a topic URI is the first level of the topic's name.
     if isinstance(source, Topic) and source.queue_manager:
@@ -519,7 +519,7 @@ def _parked_id(item: WorkItem, reason: str) -> str | None:
     if item.id is not None and reason in SEPARATE_KEY_REASONS and item.source != reason:
         return stored_id(f"{item.id}#{_digest(item)}")
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
-        # A requeued member of a join set needs a separate id, because its own entry is completed and cannot hold a parked copy.
+        # A requeued member of a join set needs a separate id, because its own entry is completed and cannot hold a parked message.
         return stored_id(f"{item.id}#{item.failed_run}")
     return item.id
 

@@ -25,7 +25,7 @@ from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import PUT_BACK, failed_run
-from jmsclient.trigger.policies.disposal import COPY_RETRY_DELAY, ENTRY_CHANGED_DELAY, Disposal
+from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, SEND_RETRY_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.policies.history_failures import DISPLACED
 from jmsclient.trigger.policies.joins import JoinPolicy
@@ -127,7 +127,7 @@ class DuplicatePolicy:
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
             self._count_abandoned(item, reply)
-            # Another worker completed the parked copy after the poll found it.
+            # Another worker completed the parked message after the poll found it.
             if item.parked is not None and (reply.entry is None or reply.entry.state in (State.COMPLETED, State.JOINED)):
                 return Redeliver(TAKEN_ELSEWHERE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
@@ -178,7 +178,7 @@ class DuplicatePolicy:
                 self._emit("duplicate", item, logging.INFO, "was processed before: acknowledged, not run")
                 return FinalAction.ACCEPT
             case InDoubt(reason="abandoned") | AskResolver(reason="abandoned") if is_being_sent_again(item):
-                # Do not park this delivery, because that would replace the parked copy that holds the outgoing messages.
+                # Do not park this delivery, because that would replace the parked message that holds the outgoing messages.
                 if item.parked is None:
                     return FinalAction.ACCEPT
                 return (yield from self.in_doubt(item, "send_in_doubt"))
@@ -214,7 +214,7 @@ class DuplicatePolicy:
         if refusal is None:
             return FinalAction.REPLACED  # acknowledge at once, because a crash in the copy's handler would redeliver the original
         if is_outage(refusal) or is_backpressure(refusal):
-            return Redeliver(RELEASE, COPY_RETRY_DELAY)
+            return Redeliver(RELEASE, SEND_RETRY_DELAY)
         if isinstance(decision, AskResolver):
             return (yield from self._resolve(item, decision))
         return (yield from self.in_doubt(item, decision.reason))
@@ -240,7 +240,7 @@ class DuplicatePolicy:
     def _handle_new(self, item: WorkItem) -> PolicySteps:
         """Run a New message, or add it to its join set.
 
-        A message beyond the delivery limit is disposed of instead, unless it is a parked copy with a decision to run it (TR-58).
+        A message beyond the delivery limit is disposed of instead, unless it is a parked message with a decision to run it (TR-58).
         """
         count = item.arrival.delivery_count
         is_abandoned = item.entry is not None and item.entry.state is State.PROCESSING
@@ -377,14 +377,14 @@ class DuplicatePolicy:
     def in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
         """Apply the trigger's `in_doubt` policy.
 
-        The reason `parked` marks a further delivery of a message that is already parked, which is not reported again. A parked copy
-        that is In Doubt again is parked again under any policy, because the history has the only copy.
+        The reason `parked` marks a further delivery of a message that is already parked, which is not reported again. A parked
+        message that is In Doubt again is parked again under any policy, because only the history has it.
         """
-        # Another process has changed the parked copy's entry since this worker polled for it.
+        # Another process has changed the parked message's entry since this worker polled for it.
         if item.parked is not None and reason in ("parked", "unknown_version"):
             return Redeliver(RELEASE)
         # Keep a message parked after a timeout under any policy, because its handler may still be running.
-        # Treat a duplicate of a requeued dead letter alike, because the parked copy is about to run.
+        # Treat a duplicate of a requeued dead letter alike, because the parked message is about to run.
         stays_parked = reason == "parked" and item.entry is not None and item.entry.reason in ("timeout", PUT_BACK)
         policy = self._declaration.policy if item.parked is None and not stays_parked else "park"
         # A message of a join cannot run alone, and its join set already has another message from the same destination.

@@ -91,7 +91,7 @@ class FailurePolicy:
         match on_error:
             case "dead_letter":
                 return (yield from self._disposal.dead_letter(item, "handler_failed", error))
-            # Park a failed parked copy again for a new decision, because no broker would limit or delay its redeliveries.
+            # Park a failed parked message again for a new decision, because no broker would limit or delay its redeliveries.
             case "redeliver" if item.parked is not None:
                 return (yield from self._disposal.park(item, "failed"))
             case "redeliver":
@@ -226,7 +226,7 @@ class FailurePolicy:
         without being reported as In Doubt.
         """
         yield from self._disposal.release(item, State.RETRYING)
-        item.token = self._in_flight.copy_waiters.new_token()
+        item.token = self._in_flight.duplicate_waiters.new_token()
 
     def _is_redeliverable(self, item: WorkItem) -> bool:
         """Return whether a stop may release the message.

@@ -83,7 +83,7 @@ class HistoryFailurePolicy:
         )
 
     def refused(self, item: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
-        """Dead-letter a message whose key, parked copy or outgoing messages the history cannot store.
+        """Dead-letter a message whose key, parked message or outgoing messages the history cannot store.
 
         `on_error` does not apply, because the handler has not failed.
         """

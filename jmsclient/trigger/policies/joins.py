@@ -49,7 +49,7 @@ class JoinPolicy:
     def join(self, item: WorkItem, join: JoinSpec) -> PolicySteps:
         """Add the message to the join set for its activation id, instead of running it.
 
-        A worker finds a complete set when it polls for decided copies, and runs the set once. A set that expires is parked.
+        A worker finds a complete set when it polls for decided messages, and runs the set once. A set that expires is parked.
         """
         try:
             activation = self._declaration.context.isolate(join.activation_of)(item.message)
@@ -81,7 +81,7 @@ class JoinPolicy:
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:
         """Return the address of the destination that the message came from. An AND join set holds one message per address.
 
-        For a parked copy, read the address from its header, because the lane of any destination may process the copy.
+        For a parked message, read the address from its header, because the lane of any destination may process it.
         """
         lane_address = self._declaration.destination.address
         stored_address = item.arrival.content.header("destination") if item.parked is not None else lane_address

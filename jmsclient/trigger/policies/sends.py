@@ -45,7 +45,7 @@ class SendPolicy:
             (message.destination, message.content) for message in item.call.outgoing_of(item.token) if not message.confirmed
         ]
         policy = self._declaration.policy if item.parked is None and not item.call.is_follow_up else "park"
-        # Park under a separate id, because the message's own entry is completed and cannot hold a parked copy.
+        # Park under a separate id, because the message's own entry is completed and cannot hold a parked message.
         if item.call.is_follow_up and item.id is not None:
             item.id = stored_id(f"{item.id}#{item.token}")
         withdrawn = isinstance(error, SendWithdrawnError)

@@ -309,7 +309,7 @@ class HistoryCommands:
         return Abandon(**{**self.key(item), "token": entry.token}, lease=DEAD_OWNER_DELAY)
 
     def park(self, item: WorkItem, reason: str, envelope: bytes) -> Park:
-        """Return the command that stores a copy of the message in the history, to await a decision."""
+        """Return the command that parks the message in the history, to await a decision."""
         owner = item.entry.owner if item.entry else None
         count = item.arrival.delivery_count
         return Park(**self.key(item), history_ttl=self._ttl, envelope=envelope, reason=reason, delivery_count=count, owner=owner)

@@ -27,7 +27,7 @@ from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
 from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY, unclaimed_completion
-from jmsclient.trigger.state.lane_group import CopyWaiters
+from jmsclient.trigger.state.lane_group import DuplicateWaiters
 from jmsclient.trigger.state.sentry import report_failure
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
 
@@ -100,7 +100,7 @@ class InFlight:
         intake: Intake,
         unseen: UnseenMessages,
         *,
-        copy_waiters: CopyWaiters,
+        duplicate_waiters: DuplicateWaiters,
         peer: Callable[[], Peer],
         flush: Callable[[float | None], None],
         commit: Callable[[], None] | None,
@@ -112,7 +112,7 @@ class InFlight:
             context: The lane's settings and services.
             intake: The lane's buffer, through which messages are settled.
             unseen: The messages that no handler had seen when the connection was lost.
-            copy_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
+            duplicate_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
             peer: Returns the connected broker, for tracing.
             flush: Waits until the broker has processed the settlements.
             commit: In a transacted lane, commits the messages that were accepted without a handler.
@@ -127,7 +127,7 @@ class InFlight:
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
         """The number of messages whose handlers have ended and will not be retried in place."""
-        self.copy_waiters = copy_waiters
+        self.duplicate_waiters = duplicate_waiters
         self.stopping = False
         """Whether the trigger is stopping, and so starts no new messages."""
         self.detached = False
@@ -162,7 +162,7 @@ class InFlight:
 
     def is_being_dead_lettered(self, item: WorkItem) -> bool:
         """Return whether another delivery of the same message is being dead-lettered and is not settled yet."""
-        return any(other.copying and other.id == item.id and other.source == item.source for other in self.running.values())
+        return any(other.dead_lettering and other.id == item.id and other.source == item.source for other in self.running.values())
 
     # -- ordering (TR-62, TR-71) ------------------------------------------------------------------------------------
 
@@ -174,7 +174,7 @@ class InFlight:
 
     def accept(self, item: WorkItem) -> None:
         self.untrack(item)
-        if self.copy_waiters.callbacks:
+        if self.duplicate_waiters.callbacks:
             self._notify_copies(item)
         if self.detached:
             text = "finished after its trigger was disabled, too late to acknowledge; the broker will redeliver it"
@@ -185,14 +185,14 @@ class InFlight:
             self._accepted_to_report.append(item)
 
     def accept_all(self, items: Sequence[WorkItem]) -> None:
-        if self.has_debug_listeners or self.detached or self.copy_waiters.callbacks:
+        if self.has_debug_listeners or self.detached or self.duplicate_waiters.callbacks:
             for item in items:
                 self.accept(item)
             return
         running = self.running
         for item in items:
             running.pop(id(item), None)
-        if self.copy_waiters.callbacks:  # another lane deferred a delivery after the check above
+        if self.duplicate_waiters.callbacks:  # another lane deferred a delivery after the check above
             for item in items:
                 self._notify_copies(item)
         self._accepted += [item.arrival for item in items]
@@ -200,7 +200,7 @@ class InFlight:
     def mark_settled(self, item: WorkItem) -> None:
         """Stop tracking a message that its handler's transaction has already settled with the broker."""
         self.untrack(item)
-        if self.copy_waiters.callbacks:
+        if self.duplicate_waiters.callbacks:
             self._notify_copies(item)
         self.intake.settle([item.arrival], ACCEPT)
 
@@ -211,7 +211,7 @@ class InFlight:
         broker has processed the release.
         """
         self.untrack(item)
-        if self.copy_waiters.callbacks:
+        if self.duplicate_waiters.callbacks:
             self._notify_copies(item)
         # The broker no longer has a message that was taken or pre-settled (IF-39).
         if item.is_taken and not self._context.declaration.transacted:
@@ -257,7 +257,7 @@ class InFlight:
 
     def _notify_copies(self, item: WorkItem) -> None:
         """Notify the deferred deliveries of the same message, in any lane, that this delivery has ended."""
-        self.copy_waiters.notify((item.id, item.source))
+        self.duplicate_waiters.notify((item.id, item.source))
 
     def settle(self) -> None:
         """Send this iteration's settlements: all acknowledgements in one call, and the other outcomes individually."""

@@ -16,12 +16,12 @@ Key = tuple[str | None, str | None]
 """A message's history id and the source of that id."""
 
 
-class CopyWaiters:
-    """Notifies deferred deliveries (copies) when the running delivery of their message leaves any lane of the trigger. Thread-safe.
+class DuplicateWaiters:
+    """Notifies deferred duplicates when the running delivery of their message leaves any lane of the trigger. Thread-safe.
 
-    Two lanes can race. The lane with the original first removes the message and then checks for callbacks. The lane with the copy
+    Two lanes can race. The lane with the original first removes the message and then checks for callbacks. The duplicate's lane
     first registers its callback and then checks whether the original is still running. At least one lane therefore sees the other's
-    change, and no copy misses the notification.
+    change, and no duplicate misses the notification.
     """
 
     def __init__(self) -> None:
@@ -135,6 +135,6 @@ class LaneGroup:
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
     """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
-    copy_waiters: CopyWaiters = field(default_factory=CopyWaiters)
+    duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

@@ -1,4 +1,4 @@
-"""Stores a handler's unconfirmed outgoing messages inside the parked copy of the message that it handled.
+"""Stores a handler's unconfirmed outgoing messages inside the parked message that it handled.
 
 The envelope header's field `outgoing` holds them as a list of destination URIs with base64 envelopes. For a join set, the first
 member holds them. The field `follows` keeps the order of a batch by naming the parked message whose outgoing messages go first.
@@ -29,26 +29,28 @@ _LENGTH_PREFIX = struct.Struct(">I")
 _SIGNATURE_BYTES = 3
 
 
-def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing], follows: tuple[str, str] | None = None) -> bytes:
-    """Return the parked `copy` with `messages` stored in it, in place of any earlier outgoing messages.
+def with_outgoing(
+    envelope: bytes, source: str | None, messages: Sequence[Outgoing], follows: tuple[str, str] | None = None
+) -> bytes:
+    """Return the parked `envelope` with `messages` stored in it, in place of any earlier outgoing messages.
 
-    `source` is the source of the copy's id. `follows` is the id and source of the parked message whose outgoing messages go first.
+    `source` is the source of its id. `follows` is the id and source of the parked message whose outgoing messages go first.
     """
     if source == SET_SOURCE:
-        first, others = _split(copy)
+        first, others = _split(envelope)
         return _with_length_prefix(with_outgoing(first, None, messages)) + others
-    header, body = _header_and_body(copy)
+    header, body = _header_and_body(envelope)
     header["follows"] = follows
     header["outgoing"] = [(str(destination), base64.b64encode(encode(content)).decode()) for destination, content in messages]
     return (
-        copy[:_SIGNATURE_BYTES]
+        envelope[:_SIGNATURE_BYTES]
         + _with_length_prefix(json.dumps(header, ensure_ascii=False).encode("utf-8", "surrogatepass"))
         + body
     )
 
 
 def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
-    """Return the outgoing messages stored with a parked copy, or None if there are none or they are unreadable."""
+    """Return the outgoing messages stored with a parked message, or None if there are none or they are unreadable."""
     try:
         header, _ = _header_and_body(_split(parked.envelope)[0] if parked.source == SET_SOURCE else parked.envelope)
         return [_restore_message(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]

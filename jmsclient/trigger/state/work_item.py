@@ -79,7 +79,7 @@ class WorkItem:
     call = CallRecord()
     """The record of the latest handler call. The shared default means that there was no call yet, and is never modified."""
     claimed: bool = False
-    copying: bool = False
+    dead_lettering: bool = False
     """Whether the message's dead letter is being sent. The message is not settled until that send is confirmed."""
     unsendable: bool = False
     """Whether the broker refuses the dead letter because of its size or format. A serial trigger then does not wait for the
@@ -96,7 +96,7 @@ class WorkItem:
     outcome: str = "done"
     """The outcome to record in the `completed` entry."""
     parked: ParkedMessage | None = None
-    """The parked copy from which the message was restored, or None (TR-34)."""
+    """The parked message from which this item was restored, or None (TR-34)."""
     renew_at: float | None = None
     renew_until: float | None = None
     requeued: bool = False

@@ -48,7 +48,7 @@ from jmsclient.trigger.state.effects import (
     Wait,
 )
 from jmsclient.trigger.state.in_flight import InFlight, UnseenMessages
-from jmsclient.trigger.state.lane_group import CopyWaiters
+from jmsclient.trigger.state.lane_group import DuplicateWaiters
 from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -97,7 +97,7 @@ class PolicyDriver:
             self.context,
             intake,
             UnseenMessages(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
-            copy_waiters=CopyWaiters(),
+            duplicate_waiters=DuplicateWaiters(),
             peer=lambda: Peer(product="none", version="1"),
             flush=lambda _: None,
             commit=None,

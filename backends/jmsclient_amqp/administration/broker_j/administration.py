@@ -186,7 +186,7 @@ class BrokerJAdministration(PartialAdministration):
             result = self._move_and_verify(candidates, scratch_queue)
             self._control.call_queue(scratch_queue, "DELETE")
         except ConfigurationError as error:
-            raise ConfigurationError(f"{error}; the messages removed so far are on {Queue(scratch_queue).address}") from error
+            raise ConfigurationError(f"{error}; the messages removed so far are on {scratch_queue}") from error
         return result
 
     def _find_candidates(self, name: str, selector: str | None, message_ids: tuple[str, ...] | None) -> _RemovalCandidates:
