@@ -1,0 +1,71 @@
+"""Every series and label in the example's dashboard and alerts exists in a real scrape."""
+
+import json
+import re
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+import yaml
+from prometheus_client.parser import text_string_to_metric_families
+from starlette.testclient import TestClient
+
+from jmsclient import Worker, health
+from tests.support.waiting import wait_until
+
+FOLDER = Path(__file__).parents[2] / "examples/containers"
+TOKEN = "0123456789abcdef"
+TARGET_LABELS = {"job", "instance"}  # Prometheus adds these
+
+
+@pytest.fixture(scope="module")
+def scraped():
+    """The labels of each series that a worker's `/metrics` returns."""
+    worker = Worker(f"embedded:{uuid4().hex}?private=yes", history="memory:")
+    worker.trigger("orders", name="book", outbox=True)(lambda: None)
+    client = TestClient(health(worker, tokens={"prometheus": TOKEN}))
+    with worker:
+        wait_until(lambda: worker.relays["book"].counted)
+        text = client.get("/metrics", headers={"Authorization": f"Bearer {TOKEN}"}).text
+    samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
+    return {sample.name: TARGET_LABELS | set(sample.labels) for sample in samples}
+
+
+def problems(query, caption, scraped):
+    """Return the series and labels that a query or its caption uses, but that do not exist."""
+    series = set(re.findall(r"\b[a-z]+_\w+\b(?![(\w])", re.sub(r"\{.*?\}|\[.*?\]", "", query)))
+    if not series or series - scraped.keys():
+        return series - scraped.keys() or {"no series"}
+    labels = set.intersection(*(scraped[name] for name in series))
+    grouped = {label for group in re.findall(r"\bby \((.*?)\)", query) for label in group.split(", ")}
+    selected = re.findall(r'(\w+)(?:=~?|!=|!~)"', query) + re.findall(r"^label_values\(.*, (\w+)\)$", query)
+    shown = set(re.findall(r"\{\{ ?(?:\$labels\.)?(\w+) ?\}\}", caption))
+    return ({*grouped, *selected} - labels) | (shown - (grouped or labels))
+
+
+def test_dashboard_uses_only_series_and_labels_that_exist(scraped):
+    dashboard = json.loads((FOLDER / "dashboard.json").read_text())
+    queries = [(target["expr"], target["legendFormat"]) for panel in dashboard["panels"] for target in panel["targets"]]
+    queries += [(variable["query"], "") for variable in dashboard["templating"]["list"] if variable["type"] == "query"]
+    assert len(queries) > 10
+    assert {query: found for query, legend in queries if (found := problems(query, legend, scraped))} == {}
+
+
+def test_alerts_use_only_series_and_labels_that_exist(scraped):
+    [group] = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"]
+    found = {rule["alert"]: problems(rule["expr"], rule["annotations"]["summary"], scraped) for rule in group["rules"]}
+    assert set().union(*found.values()) == set(), found
+
+
+@pytest.mark.parametrize(
+    ("query", "caption", "expected"),
+    [
+        ("rate(jmsclient_trigger_done_total[5m])", "", "jmsclient_trigger_done_total"),
+        ('jmsclient_connected{trigger="a"}', "", "trigger"),
+        ("max by (queue) (jmsclient_trigger_running)", "", "queue"),
+        ("max by (job) (jmsclient_trigger_running)", "{{ $labels.trigger }}", "trigger"),
+        ("label_values(jmsclient_connected, cause)", "", "cause"),
+    ],
+)
+def test_check_finds_a_wrong_name(scraped, query, caption, expected):
+    assert problems(query, caption, scraped) == {expected}
