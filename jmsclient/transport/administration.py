@@ -497,7 +497,7 @@ class Administration(ABC):
         """
 
 
-CALLS = frozenset(name for name in vars(Administration) if not name.startswith("_"))
+CALLS = frozenset(name for name, member in vars(Administration).items() if callable(member) and not name.startswith("_"))
 """The names of the public methods of `Administration`."""
 
 
