@@ -59,7 +59,7 @@ class Refusal:
         if not _ABOUT_SIZE.search(self.stored.reason):
             return True
         with suppress(MessageFormatError):
-            return read(row[2]).size >= self.message.content.size
+            return read(row[2]).size >= read(self.stored.envelope).size
         return False
 
     def resolve(self, *, retry: bool) -> None:
