@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import compress, groupby
 from typing import Any, cast
 
@@ -18,54 +18,43 @@ from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import Key, from_row
 
 
+@dataclass
 class EntryBatch:
     """The reads and writes of one transaction.
 
-    `in_snapshot` has the key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE. Renewing such a claim
+    `_in_snapshot` has the key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE. Renewing such a claim
     must not change its row, so the renewal goes to a separate row.
     """
 
-    def __init__(
-        self,
-        driver: Driver,
-        namespace: str,
-        store_clock: tables.StoreClock,
-        outbox: SqlOutbox,
-        in_snapshot: set[tuple[Key, str]],
-        parking_clock: ParkingClock,
-    ) -> None:
-        self._driver = driver
-        self._namespace = namespace
-        self._store_clock = store_clock
-        self._outbox = outbox
-        self._in_snapshot = in_snapshot
-        self._parking_clock = parking_clock
-        self._dialect = dialect_of(driver)
+    _driver: Driver
+    _namespace: str
+    _store_clock: tables.StoreClock
+    _outbox: SqlOutbox
+    _in_snapshot: set[tuple[Key, str]]
+    _parking_clock: ParkingClock
+
+    def __post_init__(self) -> None:
+        self._dialect = dialect_of(self._driver)
+        self._offset = self._store_clock.server_time_offset() if self._dialect.has_server else self._store_clock.now(self._driver)
         # For a server, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
         self._writes: list[Write] = []
         self._reads_renewals = True
 
-    def exchange(self, commands: Sequence[Command], preamble: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
+    def exchange(self, commands: Sequence[Command], since_loss: float = math.inf) -> list[Reply]:
         """Apply commands in order and store their outgoing messages.
 
-        Args:
-            commands: The commands.
-            preamble: Statements to run first, in the same round trip if possible.
-            since_loss: The seconds since the database may have lost entries. A claim is cautious if this is less than its
-                `history_ttl` (TR-53).
+        `since_loss` is the seconds since the database may have lost entries. Claims are cautious for their `history_ttl` (TR-53).
         """
         replies: list[Reply | None] = [None] * len(commands)
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
             # Skip the fast paths below, because they would claim any id that has no entry.
-            self._dialect.lock(self._driver, self._namespace, commands, preamble)
+            self._dialect.lock(self._driver, self._namespace, commands)
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
-            if reply := self._dialect.claim_new(self._driver, self._key(claim), claim, self._store_clock, preamble):
-                reply.cautious = cautious[0]
-                return [reply]
+            replies = [self._dialect.claim_new(self._driver, self._key(claim), claim, self._offset)]
         else:
-            replies = self._dialect.lock_and_upsert(self._driver, self._namespace, commands, self._store_clock, preamble)
+            replies = self._dialect.lock_and_upsert(self._driver, self._namespace, commands, self._offset)
         changed = [reply is not None for reply in replies]
         if not all(changed):
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
@@ -82,20 +71,19 @@ class EntryBatch:
             reply.cautious = True
         return all_replies
 
-    def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> None:
-        """Run the `preamble` statements and apply the completions. Raises LeaseLostError if another owner holds an entry."""
+    def complete(self, completions: Sequence[Complete], *, may_stay_open: bool) -> None:
+        """Apply the completions. Raises LeaseLostError if another owner holds an entry."""
         completion = completions[0]
         self._reads_renewals = False  # only tokens matter, and reading a row that is newer than a snapshot may fail
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
         # in `exchange`, which takes no predicate locks.
-        avoid_update = self._in_snapshot and self._dialect.has_predicate_locks
-        if len(completions) == 1 and completion.outcome != "joined" and not avoid_update:
-            if self._dialect.complete_own(self._driver, self._key(completion), completion, self._store_clock, preamble):
-                if completion.outgoing:
-                    self._outbox.add(self._driver, completion.trigger, completion.outgoing)
-                return
-            preamble = ()
-        for completion, reply in zip(completions, self.exchange(completions, preamble), strict=True):
+        avoid_update = (self._in_snapshot and self._dialect.has_predicate_locks) or (may_stay_open and self._dialect.has_gap_locks)
+        is_simple = len(completions) == 1 and completion.outcome != "joined" and not avoid_update
+        if is_simple and self._dialect.complete_own(self._driver, self._key(completion), completion, self._offset):
+            if completion.outgoing:
+                self._outbox.add(self._driver, completion.trigger, completion.outgoing)
+            return
+        for completion, reply in zip(completions, self.exchange(completions), strict=True):
             if reply.lease_lost:
                 raise LeaseLostError(
                     f"trigger {completion.trigger!r}, id {completion.id!r}: another owner holds the entry; "
@@ -106,7 +94,7 @@ class EntryBatch:
         """Complete a handler's entries and commit, in one round trip. Return False if the caller has to use `complete`."""
         if any(completion.outgoing or completion.outcome == "joined" for completion in completions):
             return False
-        return self._dialect.complete_and_commit(self._driver, self._namespace, completions, self._store_clock)
+        return self._dialect.complete_and_commit(self._driver, self._namespace, completions, self._offset)
 
     def expired_leases(self) -> list[Key]:
         """Return the keys of the claims whose own rows show an expired lease. This scans the table."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
@@ -33,24 +33,18 @@ _SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
 _TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
 
 
-class StoreTime(Protocol):
-    """The store's time, as `tables.StoreClock` provides it."""
-
-    def now(self, connection: Any) -> float: ...
-
-    def server_time_offset(self) -> float: ...
-
-
 class Dialect(ABC, Generic[D]):
     """The SQL and the locking of one database. A dialect has no state.
 
-    Each `driver` has an open transaction. A `preamble` lists statements to run first, in the same round trip if possible.
+    Each `driver` has an open transaction. `offset` is the store's time minus the server's, or without a server the store's time.
     """
 
     has_server = True
     """Whether the database is a server: it has its own clock, runs writers in parallel, and can fail over."""
     has_transactional_ddl = True
     """Whether tables can be created in the middle of a transaction without committing it."""
+    has_gap_locks = False
+    """Whether an UPDATE of a missing row keeps its neighbours from being inserted."""
     has_predicate_locks = False
     """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
     writer: RowWriter = WRITER
@@ -110,7 +104,7 @@ class Dialect(ABC, Generic[D]):
         """Make a new transaction READ COMMITTED, and limit its waits for locks and for the client (TR-49).
 
         Returns:
-            The statements for this that the caller still has to run, as a preamble. If `flush` is false, they may allow the commit
+            The statements for this that the caller still has to run or defer. If `flush` is false, they may allow the commit
                 to return before it is on disk.
         """
         return []
@@ -125,7 +119,7 @@ class Dialect(ABC, Generic[D]):
 
     @abstractmethod
     def end_handler(self, driver: D, commit_within: float, *, resets: bool) -> list[str]:
-        """Return the preamble of a completion, which releases the savepoint and limits the time until the commit.
+        """Return the statements before a completion, which release the savepoint and limit the time until the commit.
 
         `resets` is false if `take_reset` will not be called, because the application ends the transaction.
         """
@@ -150,16 +144,16 @@ class Dialect(ABC, Generic[D]):
 
     # -- entries ------------------------------------------------------------------------------------------------------
 
-    @abstractmethod
-    def claim_new(self, driver: D, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
+    def claim_new(self, driver: D, key: Key, claim: Claim, offset: float) -> Reply | None:
         """Insert the row that `entries.apply` gives for a first claim. If the key has a row, lock it and return None."""
+        return self.lock_and_upsert(driver, key[0], [claim], offset)[0]
 
     @abstractmethod
-    def complete_own(self, driver: D, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
+    def complete_own(self, driver: D, key: Key, completion: Complete, offset: float) -> bool:
         """Complete a claim that has the completion's token and no parked copy. Return False to leave it to `entries.apply`."""
 
     def claim_and_commit(
-        self, driver: D, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: D, namespace: str, claims: Sequence[Claim], offset: float, seconds: float
     ) -> list[Reply] | None:
         """Claim new ids and commit in one round trip, which need not wait for the disk. `seconds` limits the waits for locks.
 
@@ -168,7 +162,7 @@ class Dialect(ABC, Generic[D]):
         """
         return None
 
-    def complete_and_commit(self, driver: D, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+    def complete_and_commit(self, driver: D, namespace: str, completions: Sequence[Complete], offset: float) -> bool:
         """Check the handler's savepoint, complete claims that have the completions' tokens, and commit, in one round trip.
 
         Returns:
@@ -176,14 +170,12 @@ class Dialect(ABC, Generic[D]):
         """
         return False
 
-    def lock(self, driver: D, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    def lock(self, driver: D, namespace: str, commands: Sequence[Command]) -> None:
         """Lock the commands' entries against other writers, including entries that do not exist yet."""
 
-    def lock_and_upsert(
-        self, driver: D, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
-    ) -> list[Reply | None]:
+    def lock_and_upsert(self, driver: D, namespace: str, commands: Sequence[Command], offset: float) -> list[Reply | None]:
         """Lock the entries, and apply the commands that have a fast path. Return their replies, and None for the others."""
-        self.lock(driver, namespace, commands, preamble)
+        self.lock(driver, namespace, commands)
         return [None] * len(commands)
 
     def write(self, driver: D, writes: Sequence[Write]) -> None:
@@ -209,7 +201,7 @@ class Dialect(ABC, Generic[D]):
         """Return the server's current time in seconds since the epoch."""
         raise NotImplementedError
 
-    def read_mark(self, driver: D, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
+    def read_mark(self, driver: D) -> tuple[float, ServerState, ServerMark | None]:
         """Return the server's time, its state and the current mark."""
         raise NotImplementedError
 

@@ -101,6 +101,11 @@ class Driver(ABC):
     def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
         """Run one statement with `?` placeholders in the current transaction. Rows are tuples, whatever the settings."""
 
+    def defer(self, statements: Sequence[str]) -> None:
+        """Run statements before the dialect's next ones, in the same round trip if possible."""
+        for statement in statements:
+            self.execute(statement)
+
     @property
     @abstractmethod
     def in_transaction(self) -> bool: ...

@@ -81,14 +81,14 @@ class FailoverDetector:
         with self._check_lock:
             return self.enabled and self._check(trust=True)
 
-    def since_loss(self, driver: Driver, commands: Sequence[Command], preamble: Sequence[str]) -> float:
+    def since_loss(self, driver: Driver, commands: Sequence[Command]) -> float:
         """Return the seconds since the latest data loss, or infinity if there was none or `trust` has dismissed it.
 
-        If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
-        failover can then happen between the check and the claim.
+        If a claim depends on the result, query the server in the claim's own transaction. No failover can then happen between
+        the check and the claim.
         """
         depends = any(isinstance(command, Claim) and not command.undeterred for command in commands)
-        if not (depends and self.enabled and self._supported) or (observation := self._inspect(driver, preamble)) is None:
+        if not (depends and self.enabled and self._supported) or (observation := self._inspect(driver)) is None:
             return monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._next_check_at = None, -math.inf
@@ -146,10 +146,10 @@ class FailoverDetector:
             write_mark(driver, observation.mark)
         return observation, was_cautious
 
-    def _inspect(self, driver: Driver, preamble: Sequence[str] = ()) -> _Observation | None:
+    def _inspect(self, driver: Driver) -> _Observation | None:
         """Compare the server with the stored mark and with this process's own writes. Return None on a standby."""
         last = self._last_observation
-        now, server, mark = dialect_of(driver).read_mark(driver, preamble)
+        now, server, mark = dialect_of(driver).read_mark(driver)
         if server.timeline is None:
             return None
         changed = last is None or last.server != server

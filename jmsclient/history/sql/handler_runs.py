@@ -206,7 +206,8 @@ class HandlerRuns:
             driver.is_committed = True
         else:
             commit_within = self.lease_of(completions) if caller_commits else self._time_limit
-            batch.complete(completions, dialect_of(driver).end_handler(driver, commit_within, resets=not caller_commits))
+            driver.defer(dialect_of(driver).end_handler(driver, commit_within, resets=not caller_commits))
+            batch.complete(completions, may_stay_open=False)
         self._transactional_triggers.add(completions[0].trigger)
 
     def _key(self, command: Command) -> Key:

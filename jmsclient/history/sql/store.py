@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, monotonic, to_seconds
-from jmsclient.concurrency.daemon import call_on_daemon
-from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.concurrency.task_bridge import current_bridge
 from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, JmsClientError
@@ -36,16 +36,17 @@ from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
+from jmsclient.history.sql.databases import EXPECTED_SOURCE, load
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, Driver, atomic, driver_of, history_errors
+from jmsclient.history.sql.engine import EngineSource
 from jmsclient.history.sql.failover import FailoverDetector
 from jmsclient.history.sql.handler_runs import HandlerRuns, SqlTransaction, time_limit_for
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.parked import SqlParkedIndex, add_index_if_small
 from jmsclient.history.sql.rows import list_namespaces
 from jmsclient.history.sql.size import measure_size
-from jmsclient.history.sql.source_factory import open_source
-from jmsclient.history.sql.sources import reset_session
+from jmsclient.history.sql.sources import DriverSource, SqlSource, reset_session
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
@@ -104,7 +105,7 @@ class SqlHistory(PagedHistory):
         self._watchdog = Watchdog()
         operation_timeout = to_seconds(operation_timeout)
         self._time_limit = operation_timeout + TIMEOUT_MARGIN
-        self._source = open_source(source, self._watchdog, self._time_limit)
+        self._source = _source_class(source)(source, self._watchdog, self._time_limit)
         self.transaction_styles = self._source.styles
         self.run_on_loop = self._source.run_on_loop
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
@@ -113,10 +114,6 @@ class SqlHistory(PagedHistory):
         """The time at which a transaction last lost its connection. Reset to None once no commit is waiting for a standby."""
         self._last_exchange_failed = False
         self._store_clock = tables.StoreClock(clock or BootClock())
-        self.source = source
-        """The constructor's `source` (not for applications)."""
-        self.creates_tables = create
-        """The constructor's `create` (not for applications)."""
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
@@ -149,9 +146,8 @@ class SqlHistory(PagedHistory):
             with self._connection(time_limit_for(commands, self._time_limit), flush=flush) as driver:
                 if directly and (replies := self._claim_and_commit(driver, cast("Sequence[Claim]", commands))) is not None:
                     return replies
-                preamble = dialect_of(driver).limit_transaction(driver, self._timeout, flush=flush)
-                since_loss = self._failover.since_loss(driver, commands, preamble)
-                return self._batch(driver).exchange(commands, preamble, since_loss)
+                driver.defer(dialect_of(driver).limit_transaction(driver, self._timeout, flush=flush))
+                return self._batch(driver).exchange(commands, self._failover.since_loss(driver, commands))
 
         try:
             with self._connection_slot():
@@ -344,7 +340,7 @@ class SqlHistory(PagedHistory):
         )
         with atomic(driver := driver_of(connection)):
             self._create_tables_in(driver)
-            self._batch(driver).complete([completion], ())
+            self._batch(driver).complete([completion], may_stay_open=True)
 
     def _create_tables_in(self, driver: Driver) -> None:
         """Create missing tables in the caller's transaction, because this may be the first use of the history."""
@@ -364,10 +360,10 @@ class SqlHistory(PagedHistory):
         """Claim new ids in one round trip. Return None if the claims have to be applied in the usual way."""
         if not driver.may_commit or not all(claim.undeterred and not claim.decided for claim in claims):
             return None
-        replies = dialect_of(driver).claim_and_commit(driver, self.namespace, claims, self._store_clock, self._timeout)
-        if replies is not None:
+        offset = self._store_clock.server_time_offset()
+        if (replies := dialect_of(driver).claim_and_commit(driver, self.namespace, claims, offset, self._timeout)) is not None:
             driver.is_committed = True
-            since_loss = self._failover.since_loss(driver, claims, ())
+            since_loss = self._failover.since_loss(driver, claims)
             for claim, reply in zip(claims, replies, strict=True):
                 reply.cautious = since_loss < claim.history_ttl
         return replies
@@ -443,14 +439,13 @@ class SqlHistory(PagedHistory):
 
         With an in-memory database, SQLAlchemy may give each thread its own connection, and so its own database.
         """
-        future: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
 
         def tables_exist() -> bool:
             with self._limited_transaction(writes=False) as driver:
                 return not tables.missing(driver)
 
-        call_on_daemon("jmsclient-history-look", tables_exist, future.set_result, future.fail).join()
-        return future.wait(None)
+        with ThreadPoolExecutor(1, "jmsclient-history-look") as other_thread:
+            return other_thread.submit(tables_exist).result()
 
     @contextmanager
     def _limited_transaction(self, *, writes: bool) -> Iterator[Driver]:
@@ -487,6 +482,19 @@ class SqlHistory(PagedHistory):
     def _check_open(self) -> None:
         if self._closed:
             raise HistoryUnavailableError("the SQL history is closed")
+
+
+def _source_class(source: Any) -> Callable[[Any, Watchdog, float], SqlSource]:
+    """Return the `SqlSource` for an engine or a connect function. Raises ConfigurationError for any other object."""
+    if hasattr(source, "sync_engine"):
+        if (version := sys.modules["sqlalchemy"].__version__).startswith("1."):
+            raise ConfigurationError(f"SqlHistory: an AsyncEngine needs SQLAlchemy 2.0 or later, not {version}")
+        return load("async_engine:AsyncEngineSource")  # type: ignore[no-any-return]
+    if hasattr(source, "dialect") and hasattr(source, "connect"):
+        return EngineSource
+    if callable(source):
+        return DriverSource
+    raise ConfigurationError(f"SqlHistory(<{type(source).__name__}>): expected {EXPECTED_SOURCE}; pass a URL to open_history")
 
 
 def _share_equal_replies(replies: list[Reply]) -> list[Reply]:

@@ -137,7 +137,7 @@ def lock_entries(connection: Any, keys: Iterable[Key]) -> None:
     for namespace, trigger, source, id_ in keys:
         by_namespace.setdefault(namespace, []).append(Renew(trigger=trigger, source=source, id=id_, token=""))
     for namespace, commands in by_namespace.items():
-        dialect_of(connection).lock(driver_of(connection), namespace, commands, ())
+        dialect_of(connection).lock(driver_of(connection), namespace, commands)
 
 
 def encode_key(connection: Any, key: Sequence[str]) -> Key:

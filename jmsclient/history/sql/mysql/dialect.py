@@ -25,7 +25,7 @@ from jmsclient.events import emit
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.failures import mysql_error_number
 from jmsclient.history.sql import marks, statements
-from jmsclient.history.sql.dialect import Activity, Dialect, StoreTime, Write
+from jmsclient.history.sql.dialect import Activity, Dialect, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result
 from jmsclient.history.sql.mysql import tables
 from jmsclient.history.sql.mysql.driver import MysqlDriver, advice_for, check_size, render
@@ -89,6 +89,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
     """The dialect of MySQL and MariaDB."""
 
     has_transactional_ddl = False
+    has_gap_locks = True
     writer = replace(
         statements.WRITER,
         write=_upsert(statements.WRITE),
@@ -147,7 +148,7 @@ class MysqlDialect(Dialect[MysqlDriver]):
             if mysql_error_number(error) != _IN_TRANSACTION:
                 raise
             # With completion_type=CHAIN, the end of a handler's or the application's transaction has begun an empty one.
-            _run_after(driver, ["ROLLBACK AND NO CHAIN"], isolate)
+            driver.defer(["ROLLBACK AND NO CHAIN", isolate])
         limits = {"innodb_lock_wait_timeout": limit, "lock_wait_timeout": limit, "wait_timeout": idle_limit}
         return [_set_until_reset(driver, **limits, **_PLAIN_SESSION)]
 
@@ -155,10 +156,8 @@ class MysqlDialect(Dialect[MysqlDriver]):
         _undo_of(driver)["label"] = _RELEASE_LABEL
         # The connection of an earlier run holds the lock for a moment after it was terminated.
         take_label = f"DO GET_LOCK(@jmsclient_label := {_LOCK_NAME}, 1)"
-        if driver.has_blocks:
-            driver.execute(_block(take_label, SET_SAVEPOINT), (label,))
-        else:
-            driver.execute(take_label, (label,))
+        driver.execute(_block(take_label, SET_SAVEPOINT) if driver.has_blocks else take_label, (label,))
+        if not driver.has_blocks:
             driver.execute(SET_SAVEPOINT)
         return True  # MariaDB's `innodb_snapshot_isolation` may be on, and asking costs more than assuming it
 
@@ -182,24 +181,20 @@ class MysqlDialect(Dialect[MysqlDriver]):
         keys = expired()  # an ordinary user cannot see which transactions block others
         return [keys[label] for label in _holders(driver, list(keys))]
 
-    def claim_new(self, driver: MysqlDriver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
-        _run_after(driver, preamble, _CLAIM, _claim_values(key, claim, clock))
+    def claim_new(self, driver: MysqlDriver, key: Key, claim: Claim, offset: float) -> Reply | None:
+        driver.execute(_CLAIM, _claim_values(key, claim, offset))
         fencing_token = driver.raw.insert_id()
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
 
-    def complete_own(self, driver: MysqlDriver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
-        # Without a preamble, the transaction is the application's and may stay open. If the entry were missing, the UPDATE would
-        # keep its neighbours from being inserted for that long.
-        if not preamble:
-            return False
-        return _run_after(driver, preamble, _COMPLETE, _completion_values(key, completion, clock)).count == 1
+    def complete_own(self, driver: MysqlDriver, key: Key, completion: Complete, offset: float) -> bool:
+        return driver.execute(_COMPLETE, _completion_values(key, completion, offset)).count == 1
 
     def claim_and_commit(
-        self, driver: MysqlDriver, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: MysqlDriver, namespace: str, claims: Sequence[Claim], offset: float, seconds: float
     ) -> list[Reply] | None:
         if not driver.has_blocks or len(claims) > _ROWS_PER_STATEMENT:
             return None
-        rows = [_claim_values(key, claim, clock) for key, claim in _in_lock_order(namespace, claims)]
+        rows = [_claim_values(key, claim, offset) for key, claim in _in_lock_order(namespace, claims)]
         limits = f"SET STATEMENT innodb_lock_wait_timeout = {math.ceil(seconds)}, lock_wait_timeout = {math.ceil(seconds)} FOR"
         insert = f"{limits} {INSERT_CLAIM} VALUES {_repeat(_CLAIM_ROW, rows)}"
         with _ignoring(driver, _DUPLICATE_KEY):
@@ -208,10 +203,10 @@ class MysqlDialect(Dialect[MysqlDriver]):
         driver.raw.rollback()  # type: ignore[unreachable]
         return None
 
-    def complete_and_commit(self, driver: MysqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime) -> bool:
+    def complete_and_commit(self, driver: MysqlDriver, namespace: str, completions: Sequence[Complete], offset: float) -> bool:
         if not driver.has_blocks or len(completions) > _ROWS_PER_STATEMENT:
             return False
-        rows = [_completion_values(key, completion, clock) for key, completion in _in_lock_order(namespace, completions)]
+        rows = [_completion_values(key, completion, offset) for key, completion in _in_lock_order(namespace, completions)]
         updates = [_COMPLETE, "IF ROW_COUNT() <> 1 THEN SIGNAL SQLSTATE '45000'; END IF"] * len(rows)
         with _ignoring(driver, _SIGNALLED):
             driver.execute(_block(RELEASE_SAVEPOINT, SET_SAVEPOINT, *updates, _COMMIT, f"SET {_RELEASE_LABEL}"), _flatten(rows))
@@ -219,12 +214,11 @@ class MysqlDialect(Dialect[MysqlDriver]):
             return True
         return False  # type: ignore[unreachable]
 
-    def lock(self, driver: MysqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+    def lock(self, driver: MysqlDriver, namespace: str, commands: Sequence[Command]) -> None:
         # All writers lock in the same order, so that they do not deadlock.
         rows = sorted({(namespace, c.trigger, c.source, c.id, isinstance(c, Complete)) for c in commands})
         for part in _parts(rows):
-            _run_after(driver, preamble, _LOCK.format(_repeat(_EXPIRED_ROW, part)), _flatten(part))
-            preamble = ()
+            driver.execute(_LOCK.format(_repeat(_EXPIRED_ROW, part)), _flatten(part))
 
     def read(self, driver: MysqlDriver, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         entries: dict[Key, StoredEntry] = {}
@@ -257,8 +251,8 @@ class MysqlDialect(Dialect[MysqlDriver]):
     def server_time(self, driver: MysqlDriver) -> float:
         return float(driver.execute("SELECT @@timestamp").rows[0][0])
 
-    def read_mark(self, driver: MysqlDriver, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
-        [row] = _run_after(driver, preamble, _READ_MARK).rows
+    def read_mark(self, driver: MysqlDriver) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
+        [row] = driver.execute(_READ_MARK).rows
         now, number, mark_json, server_id, read_only, started_at, flush_mode, has_lazy_binlog, created_at = row
         # Recovery rolls back a commit that the binary log lacks. Only MariaDB's mode 3 flushes the commit itself.
         is_durable = flush_mode == 3 or (flush_mode == 1 and not has_lazy_binlog)
@@ -381,14 +375,12 @@ def _in_lock_order(namespace: str, commands: Sequence[C]) -> list[tuple[Key, C]]
     return sorted((((namespace, c.trigger, c.source, c.id), c) for c in commands), key=lambda pair: pair[0])
 
 
-def _claim_values(key: Key, claim: Claim, clock: StoreTime) -> tuple[Any, ...]:
-    offset = clock.server_time_offset()
+def _claim_values(key: Key, claim: Claim, offset: float) -> tuple[Any, ...]:
     times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
     return (*key, claim.token, claim.owner, claim.body_hash, *times)
 
 
-def _completion_values(key: Key, completion: Complete, clock: StoreTime) -> tuple[Any, ...]:
-    offset = clock.server_time_offset()
+def _completion_values(key: Key, completion: Complete, offset: float) -> tuple[Any, ...]:
     return (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
 
 
@@ -408,12 +400,6 @@ def _set_until_reset(driver: MysqlDriver, **settings: int | str) -> str:
 def _undo_of(driver: MysqlDriver) -> dict[str, str]:
     undo: dict[str, str] = vars(driver.raw).setdefault(_UNDO, {})
     return undo
-
-
-def _run_after(driver: MysqlDriver, preamble: Sequence[str], statement: str, values: Sequence[Any] = ()) -> Result:
-    for earlier in preamble:
-        driver.execute(earlier)
-    return driver.execute(statement, values)
 
 
 def _parts(items: Sequence[Any], size: int = _ROWS_PER_STATEMENT) -> list[Sequence[Any]]:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 import psycopg
 
 from jmsclient.history.sql.async_driver import AsyncDriver
-from jmsclient.history.sql.drivers import Result, shut_down
+from jmsclient.history.sql.drivers import shut_down
+from jmsclient.history.sql.postgresql.driver import PostgresqlDriver
 from jmsclient.history.sql.postgresql.psycopg import PsycopgDriver, Steps
 
 
 class AsyncPsycopgDriver(AsyncDriver, PsycopgDriver):
     """A psycopg `AsyncConnection`."""
+
+    execute = PostgresqlDriver.execute
 
     @staticmethod
     def abort(raw: Any) -> None:
@@ -23,9 +25,6 @@ class AsyncPsycopgDriver(AsyncDriver, PsycopgDriver):
 
     def set_autocommit(self, value: bool) -> None:
         self.wait(lambda: self.raw.set_autocommit(value))
-
-    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
-        return self.script([statement], values)
 
     def _run_steps(self, steps: Steps) -> Any:
         return self.wait(lambda: self.raw.wait(steps))

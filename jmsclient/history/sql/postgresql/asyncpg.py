@@ -29,10 +29,7 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
     def abort(raw: Any) -> None:
         raw.terminate()
 
-    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
-        return self.script([statement], values)
-
-    def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+    def _script(self, statements: Sequence[str], values: Sequence[Any]) -> Result:
         if not self.in_transaction:
             statements, self._has_begun = ["BEGIN", *statements], True
         return self.wait(lambda: self._send(statements, values))

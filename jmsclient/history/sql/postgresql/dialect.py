@@ -1,7 +1,7 @@
 # ruff: noqa: S608  statements are built from constants
 """PostgreSQL. Writers take an advisory lock per entry, because a row that does not exist yet cannot be locked.
 
-The statements for many entries are in `upserts.py`. PostgreSQL plans the ones here, for one entry, in half the time.
+The statements for many entries are in `upserts.py`. PostgreSQL plans the completion here, for one entry, in half the time.
 
 A handler's transaction has its label in `application_name`. Unlike a process id or TCP keepalives, a label works behind PgBouncer.
 Setting the label also does not start the handler's snapshot, as a query would.
@@ -17,21 +17,19 @@ from typing import Any, cast
 from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialect import Activity, Dialect, StoreTime, Write
+from jmsclient.history.sql.dialect import Activity, Dialect, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT
 from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
 from jmsclient.history.sql.postgresql import upserts
 from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, PostgresqlDriver
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key, from_row
-from jmsclient.history.sql.statements import INSERT_CLAIM, MESSAGE_COLUMNS, NEW_CLAIM_VALUES, ORDER_COLUMNS
+from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS
 
 _OLDEST_VERSION = 11  # has `hashtextextended`
 _SNAPSHOT_LEVELS = ("repeatable read", "serializable")
 _LOCK = "SELECT pg_advisory_xact_lock(hashtextextended(?, 5064))"
 _NOW = "date_part('epoch', clock_timestamp())"
-_CLAIM = f"""{INSERT_CLAIM} SELECT {NEW_CLAIM_VALUES}, trunc(now * 1000000), now + ?, now, now, now + ?
-    FROM CAST({_NOW} + ? AS float8) AS now ON CONFLICT DO NOTHING RETURNING fencing_token"""
 _COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?")
 # PostgreSQL's statistics for the outbox are always out of date, and any plan other than an index scan reads the whole backlog.
 _FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
@@ -134,48 +132,35 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         if driver.script([timeout_statements(timeout), _WAITING_FOR_STANDBY], (age,)).rows:
             raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
-    def claim_new(
-        self, driver: PostgresqlDriver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]
-    ) -> Reply | None:
+    def complete_own(self, driver: PostgresqlDriver, key: Key, completion: Complete, offset: float) -> bool:
         parts = list(map(escape, key))
-        times = _as_text(claim.lease, claim.history_ttl, clock.server_time_offset())
-        values = ("\x1f".join(parts), *parts, claim.token, claim.owner, claim.body_hash, *times)
-        rows = driver.script([*preamble, _LOCK, _CLAIM], values).rows
-        return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
-
-    def complete_own(
-        self, driver: PostgresqlDriver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]
-    ) -> bool:
-        parts = list(map(escape, key))
-        offset, expiry = _as_text(clock.server_time_offset(), clock.server_time_offset() + completion.history_ttl)
-        values = ("\x1f".join(parts), completion.outcome, offset, offset, expiry, *parts, completion.token, offset, "Infinity")
-        return driver.script([*preamble, _LOCK, _COMPLETE], values).count == 1
+        now, expiry = str(offset), str(offset + completion.history_ttl)  # a numeric literal would need an operator lookup
+        values = ("\x1f".join(parts), completion.outcome, now, now, expiry, *parts, completion.token, now, "Infinity")
+        return driver.script([_LOCK, _COMPLETE], values).count == 1
 
     def claim_and_commit(
-        self, driver: PostgresqlDriver, namespace: str, claims: Sequence[Claim], clock: StoreTime, seconds: float
+        self, driver: PostgresqlDriver, namespace: str, claims: Sequence[Claim], offset: float, seconds: float
     ) -> list[Reply] | None:
-        names, offset, records = upserts.upsert_values(namespace, claims, clock.server_time_offset())
+        names, _, records = upserts.upsert_values(namespace, claims, offset)
         values = (offset, names, str(max(1, int(seconds * 1000))), records)
         replies = upserts.upsert_replies(claims, driver.commit_alone(upserts.LOCK_AND_CLAIM, values) or ())
         return cast("list[Reply]", replies) if all(replies) else None
 
-    def complete_and_commit(
-        self, driver: PostgresqlDriver, namespace: str, completions: Sequence[Complete], clock: StoreTime
-    ) -> bool:
-        names, offset, records = upserts.upsert_values(namespace, completions, clock.server_time_offset())
+    def complete_and_commit(self, driver: PostgresqlDriver, namespace: str, completions: Sequence[Complete], offset: float) -> bool:
+        names, _, records = upserts.upsert_values(namespace, completions, offset)
         return driver.commit_with(upserts.LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
 
     def write(self, driver: PostgresqlDriver, writes: Sequence[Write]) -> None:
         driver.script([statement for statement, _ in writes], [value for _, values in writes for value in values])
 
-    def lock(self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-        driver.script([*preamble, upserts.LOCK], (upserts.lock_names(namespace, commands),))
+    def lock(self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command]) -> None:
+        driver.script([upserts.LOCK], (upserts.lock_names(namespace, commands),))
 
     def lock_and_upsert(
-        self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], clock: StoreTime, preamble: Sequence[str]
+        self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], offset: float
     ) -> list[Reply | None]:
-        values = upserts.upsert_values(namespace, commands, clock.server_time_offset())
-        return upserts.upsert_replies(commands, driver.script([*preamble, upserts.LOCK, upserts.UPSERT], values).rows)
+        values = upserts.upsert_values(namespace, commands, offset)
+        return upserts.upsert_replies(commands, driver.script([upserts.LOCK, upserts.UPSERT], values).rows)
 
     def read(self, driver: PostgresqlDriver, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         rows = driver.script([upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),)).rows
@@ -187,8 +172,8 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     def server_time(self, driver: PostgresqlDriver) -> float:
         return float(driver.execute("SELECT extract(epoch FROM clock_timestamp())").rows[0][0])
 
-    def read_mark(self, driver: PostgresqlDriver, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
-        [row] = driver.script([*preamble, _READ_MARK]).rows
+    def read_mark(self, driver: PostgresqlDriver) -> tuple[float, ServerState, ServerMark | None]:
+        [row] = driver.script([_READ_MARK]).rows
         now, number, mark_json, database, timeline, started_at, recovered_to, table_file, commit_mode, standby_names, standbys = row
         durability = _durability(commit_mode, standby_names, len(standbys))
         server = ServerState(
@@ -230,8 +215,3 @@ def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
     count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
     required_standbys = int(count[1]) if count else 1
     return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= required_standbys else ON_DISK
-
-
-def _as_text(*seconds: float | None) -> list[str | None]:
-    """Convert numbers to text. PostgreSQL reads text as float8 directly, whereas a numeric literal needs an operator lookup."""
-    return [None if value is None else str(value) for value in seconds]

@@ -22,13 +22,24 @@ class PostgresqlDriver(Driver):
 
     database = "postgresql"
     begin_statement = "BEGIN ISOLATION LEVEL READ COMMITTED"
+    _deferred: Sequence[str] = ()
 
-    @abstractmethod
+    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
+        return self.script([statement], values)
+
+    def defer(self, statements: Sequence[str]) -> None:
+        self._deferred = statements
+
     def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
         """Run statements with `?` placeholders in as few round trips as possible, and return the last one's result.
 
         The values are quoted into the text, because the server can bind values only to a single statement.
         """
+        statements, self._deferred = [*self._deferred, *statements], ()
+        return self._script(statements, values)
+
+    @abstractmethod
+    def _script(self, statements: Sequence[str], values: Sequence[Any]) -> Result: ...
 
     def check_encoding(self) -> None:
         """Raise HistorySetupError if the driver cannot read text in the connection's encoding."""

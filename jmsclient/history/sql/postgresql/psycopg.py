@@ -58,7 +58,7 @@ class PsycopgDriver(PostgresqlDriver):
             await cursor.execute(statement.replace("?", "%s"), values, prepare=False)
             return Result(await cursor.fetchall() if cursor.description else (), cursor.rowcount)
 
-    def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+    def _script(self, statements: Sequence[str], values: Sequence[Any]) -> Result:
         self._join_transaction()
         if not self.raw.autocommit and self.raw.pgconn.transaction_status == IDLE:  # psycopg would send BEGIN separately
             statements = [_begin_statement(self.raw), *statements]

@@ -18,10 +18,7 @@ class Psycopg2Driver(PostgresqlDriver):
     package = "psycopg2"
     sees_all_waits = False
 
-    def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
-        return self._execute_with(self.connection, statement.replace("?", "%s"), values, cursor_factory=None)
-
-    def script(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
+    def _script(self, statements: Sequence[str], values: Sequence[Any]) -> Result:
         self._join_transaction()
         return self._execute_with(self.raw, "; ".join(statements).replace("?", "%s"), values, cursor_factory=None)
 

@@ -7,16 +7,15 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.history.entries import Claim, Command, Complete, Reply
+from jmsclient.history.entries import Claim, Complete, Reply
 from jmsclient.history.sql import statements
-from jmsclient.history.sql.dialect import Dialect, StoreTime
+from jmsclient.history.sql.dialect import Dialect
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Driver, Result
 from jmsclient.history.sql.rows import Key
 from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS, ORDER_INDEX
 
 _CLAIM = f"{statements.INSERT_CLAIM} VALUES ({statements.NEW_CLAIM_VALUES}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
 _COMPLETE = statements.COMPLETE_OWN.format(time="?")
-
 _TABLE_BYTES = "SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_master WHERE tbl_name = ?)"
 _FILE_BYTES = "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
 
@@ -58,22 +57,14 @@ class SqliteDialect(Dialect[Driver]):
     def end_handler(self, driver: Driver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT]
 
-    def claim_new(self, driver: Driver, key: Key, claim: Claim, clock: StoreTime, preamble: Sequence[str]) -> Reply | None:
-        now = clock.now(driver)
+    def claim_new(self, driver: Driver, key: Key, claim: Claim, now: float) -> Reply | None:
         fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if driver.execute(_CLAIM, values).count else None
 
-    def complete_own(self, driver: Driver, key: Key, completion: Complete, clock: StoreTime, preamble: Sequence[str]) -> bool:
-        for statement in preamble:
-            driver.execute(statement)
-        now = clock.now(driver)
+    def complete_own(self, driver: Driver, key: Key, completion: Complete, now: float) -> bool:
         values = (completion.outcome, now, now, now + completion.history_ttl, *key, completion.token, now, math.inf)
         return driver.execute(_COMPLETE, values).count == 1
-
-    def lock(self, driver: Driver, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
-        for statement in preamble:
-            driver.execute(statement)
 
     def run_indexed(self, driver: Driver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
         # After ANALYZE, SQLite would scan the table, because most rows share one state.

@@ -124,8 +124,8 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
     Without `migrate`, the tables of an existing file are not changed.
     """
     KIND.check_name(connection, path)
-    connection.execute("BEGIN IMMEDIATE")
-    try:
+    with connection:
+        connection.execute("BEGIN IMMEDIATE")
         application_id = connection.execute("PRAGMA application_id").fetchone()[0]
         version = connection.execute("PRAGMA user_version").fetchone()[0]
         if not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
@@ -144,10 +144,6 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
             for statement in (*_ADDED_TABLES.values(), *(_ADD_PARKED_INDEX if lacks_index else ())):
                 connection.execute(statement)
         offset = tables.load_clock_offset(driver_of(connection), clock, "boot", "entries")
-        connection.execute("COMMIT")
-    finally:
-        if connection.in_transaction:
-            connection.execute("ROLLBACK")
     if migrate:
         record_name(connection, path)
     _enable_wal(connection)
