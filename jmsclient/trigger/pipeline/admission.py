@@ -114,14 +114,12 @@ class AdmissionControl:
         if self.one_per_commit and not self._flow_control.pause_fetching():
             return free_slots
         arrivals = self._decided.take(free_slots, may_run)
-        for arrival in arrivals:
-            self._claim_batcher.submit_parked(arrival)
-            free_slots = min(free_slots - 1, self.free_slots())
+        self._claim_batcher.submit_parked(arrivals)
         if not self._owed:
             self._decided_in_turn += len(arrivals)
             if self._decided_in_turn >= self._decided.page_size:
                 self._decided_in_turn, self._owed = 0, self._decided.page_size
-        return free_slots
+        return min(free_slots - len(arrivals), self.free_slots())
 
     def could_take(self) -> bool:
         """Return whether another `take` would take or request a message, because a handler has become free since

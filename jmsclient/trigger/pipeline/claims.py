@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 
 from jmsclient.destination import display_name
 from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatError, describe_error
@@ -153,18 +154,20 @@ class ClaimBatcher:
             key = f"{self._declaration.destination.address} {key}"
         return stored_id(key), "key"
 
-    def submit_parked(self, arrival: Arrival) -> None:
-        """Claim a parked message that has a decision, under the id with which it was parked."""
-        parked: ParkedMessage = arrival.tag
-        message = Message.received(
-            arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival, self._declaration.reads_dead_letters
-        )
-        item = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
-        item.parked = parked
-        if parked.decision == "join":  # a join set that expired before it was complete
-            self._policy_runner.begin(item, self._duplicate_policy.in_doubt(item, "join_expired"))
-        else:
-            self._claim(item, take_over=self._declaration.runs_abandoned)
+    def submit_parked(self, arrivals: Iterable[Arrival]) -> None:
+        """Claim parked copies that have a decision, under the ids with which they were parked."""
+        items = []
+        for arrival in arrivals:
+            parked: ParkedMessage = arrival.tag
+            message = Message.received(arrival.content, arrival.delivery_count, _refuse_acknowledge, arrival)
+            item = WorkItem(arrival, message, parked.id, parked.source, self._new_token())
+            item.parked = parked
+            if parked.decision == "join":  # a join set that expired before it was complete
+                self._policy_runner.begin(item, self._duplicate_policy.in_doubt(item, "join_expired"))
+            else:
+                items.append(item)
+        for _, group in groupby(items, lambda item: (item.source, item.arrival.delivery_count)):
+            self._claim_group(list(group), decided=True)
 
     # -- claiming ---------------------------------------------------------------------------------------------------
 
@@ -193,27 +196,26 @@ class ClaimBatcher:
         except BaseException as error:  # noqa: BLE001  # the body is unreadable, or the application's `body_check` raised
             self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
             return
-        self._claim(item, take_over=self._may_take_over)
+        self._claim(item)
 
-    def _claim(self, item: WorkItem, *, take_over: bool) -> None:
+    def _claim(self, item: WorkItem) -> None:
         assert self._context.history is not None
         if self._history_status.is_bypassed:
             self._policy_runner.decide_without_history(item)
             return
         self.waiting[item.token] = item
-        command = self._context.commands.claim(
-            item, take_over=take_over, despite_loss=self._runs_in_doubt, decided=item.parked is not None
-        )
+        command = self._context.commands.claim(item, take_over=self._may_take_over, despite_loss=self._runs_in_doubt)
         self._context.history.add(command, item, lambda item, reply: self._on_reply((item,), reply), self._on_unconfirmed)
 
-    def _claim_group(self, items: Sequence[WorkItem]) -> None:
+    def _claim_group(self, items: Sequence[WorkItem], *, decided: bool = False) -> None:
         history = self._context.history
         assert history is not None
         if self._history_status.is_bypassed:
             for item in items:
                 self._policy_runner.decide_without_history(item)
             return
-        claims = self._context.commands.claims(items, take_over=self._may_take_over, despite_loss=self._runs_in_doubt)
+        take_over = self._declaration.runs_abandoned if decided else self._may_take_over
+        claims = self._context.commands.claims(items, take_over=take_over, despite_loss=self._runs_in_doubt, decided=decided)
         self.waiting.update(zip(claims.tokens, items, strict=True))
         history.add_all(claims, items, self._on_replies, self._on_unconfirmed)
 

@@ -266,13 +266,15 @@ class HistoryCommands:
         self._same_transaction = declaration.same_transaction
         self._templates: dict[tuple[object, ...], Command] = {}
 
-    def claims(self, items: Sequence[WorkItem], *, take_over: bool, despite_loss: bool) -> CommandBatch:
+    def claims(self, items: Sequence[WorkItem], *, take_over: bool, despite_loss: bool, decided: bool = False) -> CommandBatch:
         """Return the claims for messages that have the same id source and delivery count, and no body check."""
         first = items[0]
-        cache_key = (first.source, first.arrival.delivery_count, take_over, despite_loss)
+        cache_key = (first.source, first.arrival.delivery_count, take_over, despite_loss, decided)
         template = self._templates.get(cache_key)
         if template is None:
-            template = self._templates[cache_key] = self._claim(first, take_over, despite_loss)
+            template = self._templates[cache_key] = self.claim(
+                first, take_over=take_over, despite_loss=despite_loss, decided=decided
+            )
         return _batch_from_template(template, items)
 
     def claim(self, item: WorkItem, *, take_over: bool, despite_loss: bool, decided: bool = False) -> Claim:
