@@ -22,7 +22,7 @@ import click
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
-from jmsclient.cli.parked_selection import Selection, still_undecided
+from jmsclient.cli.parked_selection import ParkedSelection, still_undecided
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.cli.suggestions import suggest
@@ -173,7 +173,7 @@ def decide_parked(
     if by == "":
         raise ConfigurationError("by='': specify who decides; the name is stored with the message")
     decision = "new" if new else "duplicate" if duplicate else "send again"
-    with open_store(history, namespace) as store, Selection() as selection:
+    with open_store(history, namespace) as store, ParkedSelection() as selection:
         scope = HistoryScope(store)
         # Select all messages first, so that an unknown id fails the command before any message is decided.
         messages: Iterable[ParkedMessage] = [_find(store, scope, trigger, source, id_) for id_ in ids]
@@ -219,7 +219,7 @@ def _check_can_send(message: ParkedMessage, *, everything: bool) -> None:
         raise
 
 
-def _print_preview(selection: Selection, decision: str) -> None:
+def _print_preview(selection: ParkedSelection, decision: str) -> None:
     _print_parked(selection.first, decided=False)
     if more := selection.count - len(selection.first):
         echo(f"and {more:,} more")
@@ -227,7 +227,7 @@ def _print_preview(selection: Selection, decision: str) -> None:
         echo(f"to decide as {decision}: {count:,} of {with_display_names(trigger)} ({reason})")
 
 
-def _decide(store: DocumentHistory, selection: Selection, decision: str, user: str, *, only_undecided: bool) -> int:
+def _decide(store: DocumentHistory, selection: ParkedSelection, decision: str, user: str, *, only_undecided: bool) -> int:
     """Record the decision for each message, and return the exit code. A message that is no longer parked is reported.
 
     With `only_undecided`, skip the messages that were decided, or ran again, after they were selected.

@@ -28,7 +28,7 @@ class SelectedMessage(NamedTuple):
     attempt: int
 
 
-class Selection:
+class ParkedSelection:
     """A list of parked messages that moves to a temporary file as it grows. `first` and `groups` are for its preview."""
 
     def __init__(self) -> None:

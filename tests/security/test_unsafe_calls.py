@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 EXEMPT_FILES = {
     "backends/jmsclient_amqp/links/stream_position.py",  # reads the position that this library wrote
     "jmsclient/cli/demo.py",  # reads the journal that its own workers write
+    "jmsclient/cli/parked_selection.py",  # reads the temporary file that it wrote
     "jmsclient/history/sql/marks.py",  # reads marks that this library wrote
     "jmsclient/history/sql/rows.py",  # reads rows that this library wrote
     "jmsclient/supervisor/assignment.py",  # reads data that the parent process wrote
