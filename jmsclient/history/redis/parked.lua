@@ -4,8 +4,9 @@
 --   1     'undecided' or 'decided' for a part of the index, or 'abandoned' for the abandoned runs among the decided messages
 --   2     the number of members to examine
 --   3, 4  the time, and the entry's key or '', after which to start
+--   then  the fields to read from each member's entry
 --
--- The result is the server's time, a list of each member and its score, and the size of the undecided part.
+-- The result is the server's time, a list of each member's key, score and fields, and the size of the undecided part.
 -- ZCOUNT and ZREVRANGE are avoided, because the documented ACL lacks them.
 
 local call, index, part, limit, time, after = redis.call, KEYS[1], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4]
@@ -42,9 +43,16 @@ local function range(first, last)
 end
 
 local members = {}
+
+local function add_member(key, score)
+  local fields = redis.pcall('HMGET', key, unpack(ARGV, 5))
+  members[#members + 1] = {key, score, not fields.err and fields}
+end
+
 if part == 'undecided' then
   local first = rank(time, function(key) return compare(key, after) <= 0 end)
-  members = range(first, first + limit - 1)
+  local found = range(first, first + limit - 1)
+  for i = 1, #found, 2 do add_member(found[i], found[i + 1]) end
 else
   -- The scores of decided messages are negated, so their part is read backwards. It ends at the join sets that are not due yet.
   local last = rank(-time, function(key) return after == '' or compare(key, after) < 0 end) - 1
@@ -52,8 +60,7 @@ else
   for i = #found - 1, 1, -2 do
     local entry = part == 'abandoned' and redis.pcall('HMGET', found[i], 's', 'l')
     if not entry or (entry[1] == 'processing' and (tonumber(entry[2]) or 0) <= tonumber(now)) then
-      members[#members + 1] = found[i]
-      members[#members + 1] = found[i + 1]
+      add_member(found[i], found[i + 1])
     end
   end
 end

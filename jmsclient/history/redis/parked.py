@@ -34,8 +34,10 @@ decided, and the worker that takes it parks it again.
 """
 TRIGGER_SOURCES = (*SOURCES, "activation")
 """The sources under which triggers park messages and join sets."""
-Member = tuple[int, bytes]
-"""The time and the entry's key of a member of an index."""
+Start = tuple[int, bytes]
+"""The time and the entry's key after which a read starts."""
+Member = tuple[int, bytes, Any]
+"""The time, the key and the `PARKED_FIELDS` of an entry in an index."""
 Predicate = Callable[[bytes, bool, bool], bool]
 
 
@@ -68,9 +70,9 @@ class RedisParkedIndex:
         index = self._keys.index(after.trigger)
         start = max(1, math.ceil(after.time)), self._keys.entry(*after[1:]) if after.source or after.id else b""
         if decided:
-            return list(islice(self._walk(index, "decided", start, limit, is_ready_to_apply), limit))
+            return self._walk(index, "decided", start, limit, is_ready_to_apply)
         now, members, _ = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
-        abandoned = self._listed(index, sorted(member for member in members if member > start), now, is_undecided)
+        abandoned = sorted(_listed([member for member in members if member[:2] > start], now, is_undecided), key=self._sort_key)
         waiting = self._walk(index, "undecided", start, limit, is_undecided)
         return list(islice(heapq.merge(waiting, abandoned, key=self._sort_key), limit))
 
@@ -84,7 +86,7 @@ class RedisParkedIndex:
         now, head = self._time_and_members(index, HEAD_SIZE - 1 if source is None else 0)
         sources = {*TRIGGER_SOURCES, *map(source_of, head)} if source is None else [source]
         keys = [self._keys.entry(trigger, name, id_) for name in sorted(sources) for id_ in ids]
-        return list(self._read(index, keys, now, lambda *entry: is_undecided(*entry) or is_ready_to_apply(*entry)).values())
+        return list(self._read(index, keys, now, lambda *entry: is_undecided(*entry) or is_ready_to_apply(*entry)))
 
     def all_undecided(self, triggers: Iterable[str]) -> Iterator[ParkedMessage]:
         """Examine every member of the triggers' indexes. All ages are from the same time, so that they can be compared."""
@@ -92,43 +94,49 @@ class RedisParkedIndex:
         for index in map(self._keys.index, triggers):
             now, keys = self._time_and_members(index, -1)
             listed_at = now if self._keys.is_cluster else listed_at or now
-            yield from self._read(index, keys, listed_at, is_undecided).values()
+            yield from self._read(index, keys, listed_at, is_undecided)
 
-    def _walk(self, index: bytes, part: str, start: Member, size: int, predicate: Predicate) -> Iterator[Listed]:
-        """Yield the messages in a part of the index that meet the predicate. A decided one that is running does not."""
-        size = min(size, HEAD_SIZE)
-        while True:
+    def _walk(self, index: bytes, part: str, start: Start, limit: int, predicate: Predicate) -> list[Listed]:
+        """Return up to `limit` messages of a part of the index that meet the predicate. A decided one that is running does not."""
+        listed: list[Listed] = []
+        examined = 0
+        while len(listed) < limit:
+            size = min(max(limit - len(listed), examined - len(listed)), READ_BATCH_SIZE)
             now, members, _ = self._members(index, part, start, size)
-            yield from self._listed(index, members, now, predicate)
+            listed += _listed(members, now, predicate)
             if len(members) < size:
-                return
-            start, size = members[-1], max(size, READ_BATCH_SIZE)
+                break
+            start, examined = members[-1][:2], examined + size
+        return listed[:limit]
 
-    def _members(self, index: bytes, part: str, start: Member, size: int) -> tuple[int, list[Member], int]:
+    def _members(self, index: bytes, part: str, start: Start, size: int) -> tuple[int, list[Member], int]:
         """Run the script. Return the server's time, the members, and the size of the undecided part."""
-        now, members, undecided = self._checked(self._query(index, [("EVAL", SCRIPT, 1, index, part, size, *start)])[0])
-        times = [abs(int(float(score))) for score in members[1::2]]
-        return int(now), list(zip(times, members[::2], strict=True)), undecided
+        request = ("EVAL", SCRIPT, 1, index, part, size, *start, *PARKED_FIELDS)
+        now, members, undecided = self._checked(self._query(index, [request])[0])
+        return int(now), [(abs(int(float(score))), key, fields) for key, score, fields in members], undecided
 
     def _time_and_members(self, index: bytes, last: int) -> tuple[int, list[bytes]]:
         (seconds, microseconds), keys = map(self._checked, self._query(index, [("TIME",), ("ZRANGE", index, 0, last)]))
         return int(seconds) * 1_000_000 + int(microseconds), keys
 
-    def _listed(self, index: bytes, members: Sequence[Member], now: int, predicate: Predicate) -> list[Listed]:
-        messages = self._read(index, [key for _, key in members], now, predicate)
-        return [(time, messages[key]) for time, key in members if key in messages]
-
-    def _read(self, index: bytes, keys: Sequence[bytes], now: int, predicate: Predicate) -> dict[bytes, ParkedMessage]:
-        messages = {}
+    def _read(self, index: bytes, keys: Sequence[bytes], now: int, predicate: Predicate) -> Iterator[ParkedMessage]:
         for start in range(0, len(keys), READ_BATCH_SIZE):
             chunk = keys[start : start + READ_BATCH_SIZE]
-            for key, values in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
-                if isinstance(values, list) and values[0] is not None:  # skip a message that was settled after it was listed
-                    *_, decision, _, _, state, lease = values
-                    if predicate(state, decision is not None, int(lease or 0) <= now):
-                        messages[key] = decode_parked(key, values, now)
-        return messages
+            for key, fields in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
+                if _meets(fields, now, predicate):
+                    yield decode_parked(key, fields, now)
 
     def _sort_key(self, listed: Listed) -> tuple[float, bytes]:
         time, message = listed
         return time, self._keys.entry(message.trigger, message.source, message.id)
+
+
+def _listed(members: Iterable[Member], now: int, predicate: Predicate) -> list[Listed]:
+    return [(time, decode_parked(key, fields, now)) for time, key, fields in members if _meets(fields, now, predicate)]
+
+
+def _meets(fields: Any, now: int, predicate: Predicate) -> bool:
+    if not isinstance(fields, list) or fields[0] is None:  # the entry was settled or evicted
+        return False
+    *_, decision, _, _, state, lease = fields
+    return predicate(state, decision is not None, int(lease or 0) <= now)
