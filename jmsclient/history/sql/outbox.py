@@ -221,10 +221,9 @@ class SqlOutbox(OutboxStore):
             return _run_indexed(driver, delete, key).count
 
     def cancel(self, search: EnvelopeSearch) -> bool:
-        if not self._exists():
-            return False
         with self._writing() as driver:
-            return run_steps(cancel_steps(dialect_of(driver), self.namespace, search), driver.execute)
+            steps = cancel_steps(dialect_of(driver), self.namespace, search)
+            return not tables.missing(driver, TABLES) and run_steps(steps, driver.execute)
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: _due_time(state) for trigger, state in self._by_trigger(_FIRST_DELAYED_STATE, triggers).items()}

@@ -291,9 +291,8 @@ class MysqlDialect(Dialect[MysqlDriver]):
         return True
 
     def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
-        # The join takes the shared lock again, for a connection that commits each statement.
+        lock = "INSERT IGNORE INTO jmsclient_outbox_leases VALUES (?, ?, x'', x'', 0)"  # the join relocks after an autocommit
         delete = "DELETE o FROM jmsclient_outbox_leases AS l STRAIGHT_JOIN jmsclient_outbox AS o ON o.id = ?"
-        lock = "INSERT IGNORE INTO jmsclient_outbox_leases VALUES (?, ?, x'', x'', 0)"
         return [(lock, row[:2]), (f"{delete} WHERE (l.namespace, l.trigger_id, l.destination) = (?, ?, x'')", (row[-1], *row[:2]))]
 
     def run_indexed(self, driver: MysqlDriver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
