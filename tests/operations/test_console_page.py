@@ -11,6 +11,7 @@ import pytest
 from starlette.responses import HTMLResponse
 
 from jmsclient import AcknowledgeMode, Message
+from jmsclient.message.dead_letter import DeadLetterRecord, with_changes
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.trigger.execution import dead_letters as names
 from jmsclient.web.server import HttpServer
@@ -323,3 +324,18 @@ def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visi
     }""")
     wait_for_updates(page, 2)
     assert page.evaluate("changes") == 0
+
+
+def test_dead_letters_are_filtered_by_service_and_only_own_ones_offer_actions(shop: Shop, visit: Visit) -> None:
+    for service in (shop.name, "billing"):
+        record = DeadLetterRecord(original_destination="topic:///orders", service=service, subscription="all", reason="unfinished")
+        shop.connection.send("DLQ", "tea", properties=with_changes({}, record.properties()))
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/dead-letters")
+    for service, buttons in (("billing", 0), (shop.name, 1)):
+        page.get_by_label("Filter by service").fill(service)
+        wait_until(lambda: row(page, "subscription all").count() == 1)
+        row(page, service).get_by_role("link").click()
+        wait_for_text(page, f"for service {service}, subscription all")
+        wait_for_text(page, "its worker stopped")
+        assert page.get_by_role("button", name="Drop all").count() == buttons

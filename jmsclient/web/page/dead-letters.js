@@ -7,7 +7,7 @@ import { load, performAction } from "./server.js";
 import { page, render } from "./state.js";
 import { elapsed } from "./words.js";
 
-let chosenOwner = "";
+let ownerQuery = "";
 
 export function deadLettersView() {
 	const { reasons, path } = page;
@@ -22,17 +22,14 @@ export function deadLettersView() {
 const ownerOf = ({ service, subscription }) =>
 	[service && `service ${service}`, subscription && `subscription ${subscription}`].filter(Boolean).join(", ");
 
-/** Return a filter by service, or by one of its subscriptions. It has no control if there is nothing to choose. */
+/** Return a filter by service and subscription. It has no control if all groups have the same. */
 function ownerFilter(groups) {
-	const labels = (group) => [ownerOf({ service: group.service }), ownerOf(group)].filter(Boolean);
-	const choices = [...new Set(groups.flatMap(labels))].sort();
-	const chosen = choices.includes(chosenOwner) ? chosenOwner : "";
-	const choose = (event) => ((chosenOwner = event.target.value), render());
-	const options = ["", ...choices].map((value) => h("option", { key: value, value, selected: value === chosen }, value || "All services"));
-	const select = h("select", { "aria-label": "Service and subscription", onchange: choose }, options);
+	const label = "Filter by service or subscription";
+	const oninput = (event) => ((ownerQuery = event.target.value), render());
+	const input = h("input", { type: "search", placeholder: label, "aria-label": label, value: ownerQuery, oninput });
 	return {
-		control: new Set(groups.map(ownerOf)).size > 1 && h("p", { key: "filter", class: "filter" }, select),
-		matches: (group) => !chosen || labels(group).includes(chosen),
+		control: (ownerQuery || new Set(groups.map(ownerOf)).size > 1) && h("div", { key: "filter", class: "filter" }, input),
+		matches: (group) => [group.service, group.subscription].some((name) => name.toLowerCase().includes(ownerQuery.toLowerCase())),
 	};
 }
 

@@ -14,7 +14,7 @@ import { number, pluralize } from "./words.js";
  */
 export function groupsView(title, state, describe, filter = { matches: () => true }) {
 	const { reasons, path } = page;
-	const open = openReason();
+	const open = [openReason()].find((group) => group && filter.matches(group));
 	const note = reasons.complete ? reasons.more && "The list is truncated." : `Still loading: ${number(reasons.read)} so far.`;
 	return splitView(
 		[
