@@ -20,7 +20,7 @@ from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import current_user, open_store
 from jmsclient.cli.message_format import format_message, local_time, print_fields, write_line
-from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import history_option, namespace_option
@@ -195,7 +195,7 @@ def selection_options(command: Any) -> Any:
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
 @click.option("--delay", metavar="SECONDS", default="0", callback=read_seconds, help="Delivery delay.")
 @click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first.")
-@click.option("--yes", is_flag=True, expose_value=False, help="Has no effect, because this command does not ask.")
+@ignored_yes_option
 def retry(
     ids: tuple[str, ...],
     *,

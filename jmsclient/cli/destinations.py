@@ -17,7 +17,7 @@ import click
 
 from jmsclient.cli.connection import is_store_owner, open_connection, url_option
 from jmsclient.cli.holders import release, stuck
-from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
+from jmsclient.cli.output import UNKNOWN, echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
@@ -92,6 +92,7 @@ def _all_statistics(administration: Administration) -> list[tuple[Destination, D
 @click.argument("destination", required=False)
 @click.option("--all", "everything", is_flag=True, help="All destinations, including future ones.")
 @url_option
+@ignored_yes_option
 def pause(kind: str, destination: str | None, *, everything: bool, url: str | None) -> None:
     """Pause production, insertion or consumption of DESTINATION.
 
@@ -105,6 +106,7 @@ def pause(kind: str, destination: str | None, *, everything: bool, url: str | No
 @click.argument("destination", required=False)
 @click.option("--all", "everything", is_flag=True, help="Undo `pause --all`. Individually paused destinations stay paused.")
 @url_option
+@ignored_yes_option
 def resume(kind: str, destination: str | None, *, everything: bool, url: str | None) -> None:
     """Resume production, insertion or consumption of DESTINATION."""
     _pause_or_resume("resume", kind, destination, everything, url)
@@ -117,6 +119,7 @@ def resume(kind: str, destination: str | None, *, everything: bool, url: str | N
 @click.option("--id", "ids", multiple=True, metavar="ID", help="Only the message with this id; may be repeated.")
 @url_option
 @table_option
+@ignored_yes_option
 def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...], url: str | None, form: str) -> int:
     """Move messages from SOURCE to TARGET, keeping their ids. Pause consumption of SOURCE first.
 

@@ -16,7 +16,7 @@ import click
 
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import current_user, open_store, source_option
-from jmsclient.cli.output import echo, print_json_lines, table_option
+from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, table_option
 from jmsclient.cli.setting_options import SettingArgument, SettingOption, namespace_option
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
@@ -108,6 +108,7 @@ def stats(url: str | None, namespace: str, form: str) -> None:
 
 @history.command("purge")
 @history_options
+@ignored_yes_option
 def purge(url: str | None, namespace: str) -> None:
     """Remove entries past their history_ttl now. This also happens automatically, and is never needed on Redis."""
     with _open_history(url, namespace) as store:
@@ -120,6 +121,7 @@ def purge(url: str | None, namespace: str) -> None:
 @click.option("--by", metavar="WHO", help="Name to record with the entry.  [default: the current user]")
 @source_option
 @history_options
+@ignored_yes_option
 def forget_entry(url: str | None, namespace: str, source: str | None, by: str | None, trigger: str, id: str) -> None:  # noqa: A002
     """Forget that ID was completed, so that it is processed if you send it again.
 
@@ -147,6 +149,7 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
     "--trigger", "triggers", metavar="NAME", multiple=True, help="Redis cluster: a trigger that never ran. May be repeated."
 )
 @namespace_option
+@ignored_yes_option
 def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
     """Confirm that the history at URL has lost no entries: it is new, or was emptied on purpose.
 

@@ -21,6 +21,8 @@ table_option = click.option(
     show_default=True,
     help="Print a table, or one JSON object per line.",
 )
+ignored_yes_option = click.option("--yes", is_flag=True, expose_value=False, help="No effect: this command does not ask.")
+"""Lets a script pass `--yes` to every command that changes something."""
 _STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
 PIPED_TABLE_WIDTH = 10_000  # wide enough that no cell of a piped table is truncated, so grep can find it
 

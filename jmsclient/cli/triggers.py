@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from jmsclient.cli.in_doubt import current_user
-from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.destination import display_name
 
@@ -50,6 +50,7 @@ def list_triggers(control: str, form: str) -> None:
 @names_argument
 @all_option
 @control_option
+@ignored_yes_option
 def suspend(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Stop fetching messages for trigger NAME until it is resumed or its worker restarts. Buffered messages are still handled."""
     _change_state("suspend", names, everything, control)
@@ -59,6 +60,7 @@ def suspend(names: tuple[str, ...], *, everything: bool, control: str) -> None:
 @names_argument
 @all_option
 @control_option
+@ignored_yes_option
 def resume(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Resume fetching messages. A trigger suspended by a history outage resumes only when the history recovers."""
     _change_state("resume", names, everything, control)
@@ -76,6 +78,7 @@ def resume(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     metavar="SECONDS",
     help="Time for running handlers to finish.",
 )
+@ignored_yes_option
 def disable(names: tuple[str, ...], *, everything: bool, control: str, grace: float) -> None:
     """Close the consumer of trigger NAME until it is enabled. Buffered and unfinished messages return to the broker."""
     _change_state("disable", names, everything, control, grace)
@@ -85,6 +88,7 @@ def disable(names: tuple[str, ...], *, everything: bool, control: str, grace: fl
 @names_argument
 @all_option
 @control_option
+@ignored_yes_option
 def enable(names: tuple[str, ...], *, everything: bool, control: str) -> None:
     """Reopen the consumer of a disabled trigger."""
     _change_state("enable", names, everything, control)

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from jmsclient.cli.main import main
+
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
 
@@ -149,3 +151,10 @@ def test_group_without_a_command_prints_its_help_as_a_usage_error(jmsclient: Com
     result = jmsclient(*group)
     assert (result.returncode, result.stdout) == (2, "")
     assert result.stderr == jmsclient(*group, "--help").stdout
+
+
+@pytest.mark.parametrize(
+    "command", ["destinations move", "destinations pause", "history purge", "history forget", "triggers disable"]
+)
+def test_commands_that_do_not_ask_accept_yes(command: str) -> None:
+    assert main([*command.split(), "--yes", "--help"]) == 0

@@ -140,4 +140,6 @@ def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:
 
     Return "" if the dead letter has no token, and None if the message is not a dead letter.
     """
-    return (DeadLetterRecord.read(properties).failed_run or "") if FAILED_AT in properties else None
+    if FAILED_AT not in properties:
+        return None
+    return DeadLetterRecord.read(properties).failed_run or ""
