@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing, contextmanager
 from itertools import islice
+from uuid import uuid4
 
 import pytest
 
@@ -150,3 +151,16 @@ class TestHistoryWithoutTheCalls(ListingChecks):
 
         with ReleasedHistory() as history:
             yield history
+
+
+@pytest.mark.real
+@pytest.mark.parametrize(("kind", "driver"), [("postgresql", "asyncpg"), ("mysql", "aiomysql")])
+def test_server_finds_its_index_and_estimates_a_large_count(request, monkeypatch, kind, driver):
+    pytest.importorskip(driver)
+    asyncio = pytest.importorskip("sqlalchemy.ext.asyncio")
+    monkeypatch.setattr(parked, "EXACT_COUNT", 5)
+    engine = asyncio.create_async_engine(request.getfixturevalue(f"{kind}_url").replace(":", f"+{driver}:", 1))
+    with SqlHistory(engine, namespace=uuid4().hex) as history:
+        park_all(history)
+        count = history.count_parked()
+        assert (count.messages > 5, count.exact, has_index(history)) == (True, False, True)

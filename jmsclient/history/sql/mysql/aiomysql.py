@@ -27,7 +27,9 @@ class AiomysqlDriver(AsyncDriver, MysqlDriver):
 
     def _query(self, statement: str) -> tuple[Sequence[Any] | None, Sequence[Any], int]:
         async def query() -> tuple[Sequence[Any] | None, Sequence[Any], int]:
-            if not statement.startswith("SELECT"):  # a cursor would turn the server's notes into Python warnings
+            if not statement.startswith(
+                ("SELECT", "SHOW", "EXPLAIN")
+            ):  # a cursor would turn the server's notes into Python warnings
                 return None, (), await self.raw.query(statement)
             async with aiomysql.Cursor(self.raw) as cursor:
                 await cursor.execute(statement)
