@@ -12,7 +12,7 @@ DOCS = ROOT / "docs"
 SEARCHED_FOR = (
     "dead letter, requeue, retries, backoff, prefetch, read ahead, test, health, metrics, pydantic, exactly once, transaction, "
     "artemis, activemq, rabbitmq, qpid, ibm mq, service bus, solace, celery, faststream, stomp.py, proton, "
-    "asyncio, fastapi, containers, docker, console"
+    "asyncio, fastapi, alembic, containers, docker, console"
 )
 
 
