@@ -108,12 +108,12 @@ def _run_command(url: str, program: list[str], *words: str) -> str:
 
 
 @contextmanager
-def _worker(url: str, on_call: Callable[[], None] = lambda: None) -> Iterator[tuple[Worker, str]]:
+def _worker(url: str, on_call: Callable[[], None] = lambda: None, **settings: int) -> Iterator[tuple[Worker, str]]:
     """Yield a worker that is not started, and the URL of its broker."""
     with open_history(url, namespace=NAMESPACE) as history:
         worker = Worker(broker := f"embedded:{uuid4().hex}", history=history)
 
-        @worker.trigger(Q, concurrency=16, prefetch=1000)
+        @worker.trigger(Q, **settings)
         def book(message: Message) -> None:
             on_call()
 
@@ -152,14 +152,18 @@ def peak_megabytes(words: str, url: str) -> float:
     return int(_run_command(url, ["-c", COMMAND_WITH_PEAK], *words.split()).split()[-1]) / 1024
 
 
-def rate(store: str, size: Size, *, decided: bool) -> float:
+def rate(store: str, size: Size, *, decided: bool, **settings: int) -> float:
     """Return decided or new messages per second, from the first handler call to the last completion."""
-    url, number, calls = filled(store, size.many), min(messages(size), size.many // 10), list[float]()
+    url, number, calls = filled(store, size.many), min(messages(size) // (1 if settings else 5), size.many // 10), list[float]()
 
     def record() -> None:
         calls.append(time.perf_counter())
 
-    with _worker(url, record) as (worker, broker), connect(broker) as connection, open_history(url, namespace=NAMESPACE) as history:
+    with (
+        _worker(url, record, **settings) as (worker, broker),
+        connect(broker) as connection,
+        open_history(url, namespace=NAMESPACE) as history,
+    ):
         if decided:
             parked = islice(history.scan_parked(Q), 10, 10 + number)  # the first ones stay for `show`
             while ids := [message.id for message in islice(parked, 250)]:
@@ -187,18 +191,23 @@ def growth(store: str, what: str, measure: Callable[[str], float], unit: str, pa
     )
 
 
+def drain(store: str, what: str, **settings: int) -> Ratio:
+    return Ratio(
+        name=f"{store}: decided to new, {what}, 1,000,000 parked",
+        ours=partial(rate, store, decided=True, **settings),
+        theirs=partial(rate, store, decided=False, **settings),
+        target=0.3,
+        pairs=3,
+    )
+
+
 def ratios(store: str) -> tuple[Ratio, ...]:
     return (
         growth(store, "in-doubt show", show_seconds, "s", 3),
         growth(store, "console's first page", first_page_seconds, "s", 5),
         growth(store, "scrape", scrape_seconds, "s", 5),
-        Ratio(
-            name=f"{store}: decided to new messages, 1,000,000 parked",
-            ours=partial(rate, store, decided=True),
-            theirs=partial(rate, store, decided=False),
-            target=0.3,
-            pairs=3,
-        ),
+        drain(store, "serial"),
+        drain(store, "16 handlers", concurrency=16, prefetch=1000),
         growth(store, "memory of in-doubt list", partial(peak_megabytes, "list"), "MB", 1),
         growth(store, "memory of decide --all", partial(peak_megabytes, "decide --all --new --yes"), "MB", 1),
     )

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history import Claim, Decide, DocumentHistory, Park, Release, SqlHistory, State, open_history
+from jmsclient.history import Claim, Complete, Decide, DocumentHistory, Park, Release, SqlHistory, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql import parked, tables
@@ -164,3 +164,23 @@ def test_server_finds_its_index_and_estimates_a_large_count(request, monkeypatch
         park_all(history)
         count = history.count_parked()
         assert (count.messages > 5, count.exact, has_index(history)) == (True, False, True)
+
+
+def test_decided_messages_are_claimed_and_completed_in_groups(history):
+    names = ["a", 'b\\"\0é', "c", "d"]
+    history.exchange([Claim(trigger="orders", id=id_, token="parker", body_hash=b"\0\xff") for id_ in names])
+    park_all(history, names)
+    decide_all(history, names)
+    claims = [Claim(trigger="orders", id=id_, token="worker", decided=True) for id_ in names]
+    completions = [Complete(trigger="orders", id=id_, token="worker") for id_ in names]
+    stranger = Complete(trigger="orders", id="c", token="another worker")
+    assert all(reply.done for reply in history.exchange(claims[:3]))
+    assert [reply.done for reply in history.exchange([*completions[:2], stranger, claims[3]])] == [True, True, False, True]
+    assert all(reply.done for reply in history.exchange(completions[2:]))
+    entries = history.lookup_many("orders", [(id_, "JMSMessageID") for id_ in names])
+    assert {(entry.state, entry.attempt, entry.body_hash, entry.decided_by) for entry in entries} == {
+        (State.COMPLETED, 2, b"\0\xff", "operator")
+    }
+    if isinstance(history, SqlHistory):
+        with history._reading() as driver:
+            assert not driver.execute("SELECT id FROM jmsclient_parked WHERE namespace = ?", (history.namespace,)).rows

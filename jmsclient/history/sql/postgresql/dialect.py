@@ -151,6 +151,7 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         return driver.commit_with(upserts.LOCK_AND_COMPLETE, (offset, names, records, len(completions)))
 
     def write(self, driver: PostgresqlDriver, writes: Sequence[Write]) -> None:
+        writes = upserts.merge_writes(writes)
         driver.script([statement for statement, _ in writes], [value for _, values in writes for value in values])
 
     def lock(self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command]) -> None:
@@ -160,7 +161,9 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         self, driver: PostgresqlDriver, namespace: str, commands: Sequence[Command], offset: float
     ) -> list[Reply | None]:
         values = upserts.upsert_values(namespace, commands, offset)
-        return upserts.upsert_replies(commands, driver.script([upserts.LOCK, upserts.UPSERT], values).rows)
+        is_draining = any(isinstance(command, Claim) and command.decided for command in commands)
+        upsert = upserts.UPSERT_AND_UNPARK if is_draining else upserts.UPSERT
+        return upserts.upsert_replies(commands, driver.script([upserts.LOCK, upsert], values).rows)
 
     def read(self, driver: PostgresqlDriver, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
         rows = driver.script([upserts.READ], (upserts.to_json([list(map(escape, key)) for key in keys]),)).rows

@@ -9,13 +9,17 @@ growing history.
 from __future__ import annotations
 
 import json
+import math
+import re
 from collections import Counter
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Any
 
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
 from jmsclient.history.sql.rows import COLUMNS
+from jmsclient.history.sql.statements import ALL_COLUMNS, UNPARK, WRITE
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
 _SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
@@ -36,6 +40,13 @@ _UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source,
         AND e.expires_at > excluded.updated_at AND e.expires_at <> 'Infinity'
     RETURNING id, fencing_token, attempt"""
 UPSERT = _UPSERT.format("?", "")
+# This form also completes parked messages, and deletes their copies.
+_ANY_EXPIRY = UPSERT.replace(" AND e.expires_at <> 'Infinity'", "")
+UPSERT_AND_UNPARK = f"""WITH written AS ({_ANY_EXPIRY}, namespace, trigger_id, source, state), unparked AS (
+    DELETE FROM jmsclient_parked WHERE ctid = ANY(ARRAY(SELECT (SELECT p.ctid FROM jmsclient_parked p
+        WHERE p.namespace = w.namespace AND p.trigger_id = w.trigger_id AND p.source = w.source AND p.id = w.id)
+        FROM written w WHERE w.state = 'completed')))
+    SELECT id, fencing_token, attempt FROM written"""
 # These two take the locks in the same statement, which still sees the rows that a lock's previous holder has committed.
 _CLAIM_SETTINGS = "WHERE set_config('lock_timeout', ?, true) || set_config('synchronous_commit', 'off', true) <> ''"
 LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
@@ -49,6 +60,9 @@ LOCK_AND_COMPLETE = f"""WITH written AS ({_UPSERT.format("CAST(? AS float8) + 0 
 READ = f"""SELECT position, entry.* FROM json_array_elements(?) WITH ORDINALITY AS keys (key, position), LATERAL (
     SELECT {COLUMNS} FROM jmsclient_entries
     WHERE namespace = key->>0 AND trigger_id = key->>1 AND source = key->>2 AND id = key->>3 LIMIT 1) AS entry"""
+_ROWS = f"SELECT {ALL_COLUMNS} FROM json_populate_recordset(CAST(NULL AS jmsclient_entries), ?)"
+_WRITE_MANY = re.sub(r"VALUES \(.*?\)", _ROWS, WRITE)
+_UNPARK_MANY = UNPARK.replace(" id = ?", " id = ANY(ARRAY(SELECT json_array_elements_text(?)))")
 
 to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -71,6 +85,21 @@ def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Rep
         Reply(True, None, command.token, row[1], row[2]) if (row := written.get(escape(command.id))) else None
         for command in commands
     ]
+
+
+def merge_writes(writes: Sequence[tuple[str, Sequence[Any]]]) -> Sequence[tuple[str, Sequence[Any]]]:
+    """Merge the writes that decide, claim or complete several parked messages, unless their order may matter."""
+    rows, unparked = ([values for statement, values in writes if statement == wanted] for wanted in (WRITE, UNPARK))
+    if len(rows) < 2 or len(rows) + len(unparked) < len(writes) or len({tuple(row[:4]) for row in rows}) < len(rows):
+        return writes
+    names = ALL_COLUMNS.split(", ")
+    records = [{name: _json_value(value) for name, value in zip(names, row, strict=True) if value is not None} for row in rows]
+    groups = groupby(unparked, lambda key: key[:3])
+    return [(_WRITE_MANY, [to_json(records)]), *((_UNPARK_MANY, [*at, to_json([key[3] for key in keys])]) for at, keys in groups)]
+
+
+def _json_value(value: Any) -> Any:
+    return "Infinity" if value == math.inf else f"\\x{value.hex()}" if isinstance(value, bytes) else value
 
 
 def lock_names(namespace: str, commands: Sequence[Command]) -> str:
