@@ -1,4 +1,4 @@
-"""Lists the public API. Run this file to add new names to public_api.txt; it never removes one.
+"""Lists the public API. Run this file after `make docs` to add new documented names to public_api.txt; it never removes one.
 
 A line is `KIND NAME`, followed by ` | TRAITS` if callers rely on more than the name, such as the position of a parameter.
 Names are listed by their import path and without annotations, so moving a definition or changing a base class changes no line.
@@ -14,6 +14,7 @@ import sys
 import tomllib
 import typing
 import warnings
+import zlib
 from collections import defaultdict
 from pathlib import Path
 from unittest.mock import Mock
@@ -25,6 +26,7 @@ from jmsclient.deprecated import DeprecatedMember
 
 ROOT = Path(jmsclient.__file__).parents[1]
 LIST = Path(__file__).with_suffix(".txt")
+INVENTORY = ROOT / "docs/_build/html/objects.inv"
 SUBMODULES = """
     aio buffer cli.main clock content destination envelope errors events exporters.journal exporters.opentelemetry
     exporters.prometheus exporters.scraping exporters.tracing history history.entries history.sql_tables message options outbox
@@ -265,12 +267,33 @@ def breaking_changes(listed, current):
     return sorted(changes)
 
 
+def documented_objects():
+    """Return the dotted names in the built API reference. Sphinx's inventory is four lines of text followed by compressed lines."""
+    if not INVENTORY.exists():
+        sys.exit(f"{INVENTORY} is missing. Run `make docs` first.")
+    *_, compressed = INVENTORY.read_bytes().split(b"\n", 4)
+    return set(re.findall(r"(?m)^(\S+) py:", zlib.decompress(compressed).decode()))
+
+
+def names_to_pin(listed, current, documented):
+    """Return the listed names and the documented new ones. A parameter counts as documented together with its function."""
+
+    def is_documented(key):
+        kind, _, name = key.partition(" ")
+        if kind == "python":
+            return name.partition("(")[0].replace(":", ".") in documented
+        return kind not in ("thread", "logger")  # the other kinds have reference pages or are file formats
+
+    return {key: traits for key, traits in current.items() if key in listed or is_documented(key)}
+
+
 def main():
     listed = listed_api()
     current = current_api(listed)
     if changes := breaking_changes(listed, current):
         sys.exit("\n".join([f"{LIST.name} was not updated. Undo these breaking changes or add aliases:", *changes]))
-    lines = sorted(f"{key} | {' '.join(sorted(traits))}" if traits else key for key, traits in current.items())
+    pinned = names_to_pin(listed, current, documented_objects())
+    lines = sorted(f"{key} | {' '.join(sorted(traits))}" if traits else key for key, traits in pinned.items())
     LIST.write_text("\n".join(lines) + "\n", encoding="utf-8")
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.public_api import breaking_changes, current_api, listed_api, parameters, parse
+from tests.compatibility.public_api import breaking_changes, current_api, listed_api, names_to_pin, parameters, parse
 
 
 def test_every_listed_name_is_still_available():
@@ -25,3 +25,10 @@ def test_every_listed_name_is_still_available():
 def test_only_incompatible_signatures_are_reported(changed, expected):
     listed = parse(parameters("f", lambda a, b=1: None))
     assert breaking_changes(listed, parse(parameters("f", changed))) == expected
+
+
+def test_new_names_are_pinned_only_if_documented():
+    listed = parse(["python m:old", "thread old"])
+    documented = parse(["python m:new", "python m:new(a) | keyword", "event new"])
+    undocumented = parse(["python m:helper", "python m:new.part", "python m:old(b) | optional", "thread new"])
+    assert names_to_pin(listed, listed | documented | undocumented, {"m.new"}) == listed | documented
