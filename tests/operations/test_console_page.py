@@ -84,7 +84,8 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
 
 
 @pytest.mark.rule("OP-11")
-def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visit) -> None:
+def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visit, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("jmsclient.operations.console.messages.FIRST_KEYS", 102)
     for number in range(105):
         shop.history.park("book", f"doubt-{number}", source="uuid", token="t", envelope=b"", reason="abandoned")
     texts = ["no price"] * 109 + ["an odd one"]
