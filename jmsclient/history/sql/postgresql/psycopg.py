@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from contextlib import AbstractContextManager
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from selectors import EVENT_READ, EVENT_WRITE
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 import psycopg
 from psycopg import pq, sql
 
 from jmsclient.clock import monotonic
-from jmsclient.errors import ConfigurationError, HistorySetupError
+from jmsclient.errors import ConfigurationError, HistorySetupError, IllegalStateError
 from jmsclient.history.failures import sqlstate
-from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, ROLL_BACK_TO_SAVEPOINT, SET_SAVEPOINT, Result
+from jmsclient.history.sql.drivers import (
+    RELEASE_SAVEPOINT,
+    ROLL_BACK_TO_SAVEPOINT,
+    SET_SAVEPOINT,
+    USED_AFTER_RETURN_TEXT,
+    Result,
+    require,
+)
 from jmsclient.history.sql.postgresql.driver import IDLE, IN_FAILED_TRANSACTION, NOT_PREPARED_SQLSTATE, PostgresqlDriver, numbered
-from jmsclient.history.sql.postgresql.psycopg_twin import async_twin
+from jmsclient.history.sql.watchdog import TICK
 
 PREPARE_AFTER = 5
 """The number of uses after which a connection prepares a statement, so that a short-lived one does not pay for it."""
@@ -24,6 +35,7 @@ _USES_BEFORE_PREPARING_AGAIN = 1000
 _INVALID_TEXT_SQLSTATE = "22P02"
 _READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 _CHECK_SAVEPOINT = (RELEASE_SAVEPOINT, SET_SAVEPOINT)
+_TAKES_PGCONN = "pgconn" in inspect.signature(psycopg.AsyncConnection.__init__).parameters
 _uses: WeakKeyDictionary[Any, dict[str, int | str]] = WeakKeyDictionary()
 """How often each connection has run a frequent statement, or the EXECUTE statement once it is prepared."""
 
@@ -134,8 +146,16 @@ class PsycopgDriver(PostgresqlDriver):
     def is_lost(self) -> bool:
         return super().is_lost or bool(self.raw.broken)
 
-    def lend_async(self) -> AbstractContextManager[Any]:
-        return async_twin(self, self._tracked)
+    @contextmanager
+    def lend_async(self) -> Iterator[_Twin]:
+        require("psycopg", "AsyncConnection(pgconn)", _TAKES_PGCONN)
+        twin = _Twin(self)
+        try:
+            yield twin
+        finally:
+            twin.is_revoked = True
+            while not twin.is_idle.wait(TICK) and not (twin.loop and twin.loop.is_closed()):
+                pass  # a task of the handler is still in a statement
 
     def _wrappers(self) -> dict[str, Callable[..., Any]]:
         # The connection's status is the same whether the handler is waiting for the server or is slow to read its rows.
@@ -160,6 +180,49 @@ class PsycopgDriver(PostgresqlDriver):
             raise
         finally:
             self.waiting_since = None
+
+
+class _Twin(psycopg.AsyncConnection[Any]):
+    """An async handler's view of a blocking connection's libpq connection. It refuses statements once it is revoked.
+
+    A `postgresql://` history works without SQLAlchemy and greenlet, so it begins and ends the transaction on a thread.
+    """
+
+    def __init__(self, driver: PsycopgDriver) -> None:
+        # The constructor would redirect the notices of the connection that it is given, which belong to the blocking twin.
+        super().__init__(cast("Any", SimpleNamespace()))
+        self.pgconn = driver.raw.pgconn
+        self.prepare_threshold = None  # the names would collide with those of an earlier twin
+        self.is_revoked = False
+        self.is_idle = threading.Event()
+        self.is_idle.set()
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._driver = driver
+
+    def __del__(self) -> None:  # type: ignore[override]
+        """Do not warn that the connection is still open."""
+
+    async def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
+        self.loop = asyncio.get_running_loop()
+        self.is_idle.clear()  # clear before checking, because another thread revokes and then waits
+        try:
+            if self.is_revoked:
+                raise IllegalStateError(USED_AFTER_RETURN_TEXT)
+            return await super().wait(self._driver._tracked(gen), *arguments, **options)
+        finally:
+            self.is_idle.set()
+
+    async def commit(self) -> None:
+        self._driver.record_call("commit")
+        await super().commit()
+
+    async def rollback(self) -> None:
+        self._driver.record_call("rollback")
+        await super().rollback()
+
+    async def close(self) -> None:
+        if not self.is_revoked:
+            self._driver.raw.close()  # does not block, and keeps the connection from counting as lost
 
 
 def _query(pgconn: Any, script: bytes) -> Steps:

@@ -21,23 +21,21 @@ from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.history.sql.notices import SqlNoticeBoard
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.parked import SqlParkedIndex
-from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, Key, RowWriter, from_row, list_namespaces
+from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_namespaces
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite.connection import SqliteConnection
+from jmsclient.history.sql.statements import ADD, COPY, DELETE, SELECT, STATES, UNPARK
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
 
 SWEEP_BATCH_SIZE = 500
 """The number of rows that a sweep deletes before it releases the write lock."""
 
-_KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
-_SELECT = f"SELECT {COLUMNS} FROM entries WHERE {_KEY}"  # noqa: S608  constants
+_SELECT, _DELETE, _SELECT_ENVELOPE, _UPDATE_ENVELOPE, _UNPARK, _STATES = (
+    statement.replace("jmsclient_", "") for statement in (SELECT, DELETE, COPY, ADD, UNPARK, STATES)
+)
 _WRITE = f"INSERT OR REPLACE INTO entries (namespace, trigger_id, source, id, {COLUMNS}) VALUES ({', '.join('?' * 23)})"  # noqa: S608
-_DELETE = f"DELETE FROM entries WHERE {_KEY}"  # noqa: S608
 _PARK = "INSERT OR REPLACE INTO parked VALUES (?, ?, ?, ?, ?, ?, ?)"
-_SELECT_ENVELOPE = f"SELECT envelope FROM parked WHERE {_KEY}"  # noqa: S608
-_UPDATE_ENVELOPE = f"UPDATE parked SET envelope = ? WHERE {_KEY}"  # noqa: S608
-_UNPARK = f"DELETE FROM parked WHERE {_KEY}"  # noqa: S608
 _SELECT_EXPIRED = "SELECT namespace, trigger_id, source, id FROM entries WHERE expires_at <= ?"
 _WRITER = RowWriter(delete=_DELETE, write=_WRITE, park=_PARK, copy=_SELECT_ENVELOPE, add=_UPDATE_ENVELOPE, unpark=_UNPARK)
 
@@ -113,11 +111,7 @@ class SqliteHistory(PagedHistory):
 
     def statistics(self) -> dict[str, int]:
         with self._file.reading() as connection:
-            rows = connection.execute(
-                f"SELECT {COUNTED_STATE}, count(*) FROM entries WHERE namespace = ? AND expires_at > ? GROUP BY 1",  # noqa: S608
-                (self.namespace, self._file.now()),
-            ).fetchall()
-        return dict(rows)
+            return dict(connection.execute(_STATES, (self.namespace, self._file.now())))
 
     def size(self) -> HistorySize:
         with self._file.reading() as connection:
@@ -152,7 +146,4 @@ def _lend_driver(lend: Callable[[], AbstractContextManager[sqlite3.Connection]])
 
 def _read(connection: sqlite3.Connection, key: Key, now: float) -> StoredEntry | None:
     row = connection.execute(_SELECT, key).fetchone()
-    if row is None:
-        return None
-    stored = from_row(row)
-    return stored if stored.expires_at > now else None
+    return stored if row is not None and (stored := from_row(row)).expires_at > now else None
