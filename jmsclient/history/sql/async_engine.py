@@ -91,9 +91,12 @@ class AsyncEngineSource(SqlSource):
                 # Keep these connections, so that waiting handlers cannot take their place on a server at its limit.
                 loop, idle_timeout = self._own_loop.loop, math.inf
             if loop not in self._pools:
-                self._pools = {other: pool for other, pool in self._pools.items() if not other.is_closed()}
+                self._forget_closed_loops()
                 self._pools[loop] = LoopPool(self._engine, self._driver, loop, self._time_limit, idle_timeout)
             return self._pools[loop]
+
+    def _forget_closed_loops(self) -> None:
+        self._pools = {loop: pool for loop, pool in self._pools.items() if not loop.is_closed()}
 
     def _take(self, *, for_handler: bool, has_waited: bool) -> AsyncDriver:
         pool = self._pool_of(current_loop() if for_handler else None)
