@@ -182,6 +182,7 @@ class WorkerConfig:
                 raise ConfigurationError(
                     f"trigger {display_name(name)!r}: its handler takes a HistoryTransaction or a session, "
                     f"so the fixture cannot replace its history; "
+                    "if its SqlHistory is in a test database, call jms.isolate(worker) before jms.run, or else "
                     "pass a test database: history=SqlHistory(…) to jms.isolate or jms.run, or database= to jms.crash_everywhere"
                 )
             error_destination = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]
