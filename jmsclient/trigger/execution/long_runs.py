@@ -29,6 +29,8 @@ _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
 
 The file is needed because stack dumps identify frames only by file and function name.
 """
+_LOOP_FILES = (inspect.getfile(asyncio.Handle), inspect.getfile(asyncio.Runner))
+"""The files of the frames that call a task's code. uvloop leaves only a frame in the second."""
 _AWAITED_ARGUMENT = await_contained.__code__.co_varnames[0]
 """The name of the parameter of `await_contained` that holds the handler's coroutine.
 
@@ -85,7 +87,7 @@ def _describe(stack: list[FrameSummary]) -> str:
     """Describe the innermost frame of application code. If all code is in installed packages, describe the handler's frame."""
     if not stack:
         return UNKNOWN_LINE
-    stack = stack[max((depth for depth, frame in enumerate(stack) if frame.filename == _EXECUTOR_FILE), default=0) :]
+    stack = _without_callers(stack)
     application_frames = [frame for frame in stack if not frame.filename.startswith(_INSTALLED_PATHS)]
     frame = (
         application_frames[-1]
@@ -93,3 +95,10 @@ def _describe(stack: list[FrameSummary]) -> str:
         else next((candidate for candidate in stack if not candidate.filename.startswith(_LIBRARY_PATH)), stack[-1])
     )
     return f"{frame.name}() at {os.path.basename(frame.filename)}:{frame.lineno}"
+
+
+def _without_callers(stack: list[FrameSummary]) -> list[FrameSummary]:
+    """Drop the frames that lead to the handler, or else to the running task, such as the script that started the event loop."""
+    executor_depths = [depth for depth, frame in enumerate(stack) if frame.filename == _EXECUTOR_FILE]
+    task_depths = [depth + 1 for depth, frame in enumerate(stack[:-1]) if frame.filename in _LOOP_FILES]
+    return stack[max(executor_depths or task_depths, default=0) :]

@@ -3,11 +3,12 @@
 import asyncio
 import functools
 import threading
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from jmsclient import ConfigurationError, Message, Middleware, Session, Status, TriggerOptions, Worker, aio
+from jmsclient.trigger.execution.long_runs import thread_line
 from jmsclient.worker import loops
 from tests.support.fork_server import run_python
 from tests.support.waiting import TIMEOUT, wait_until
@@ -192,6 +193,18 @@ def test_warning_names_the_handler_that_blocks_the_loop(backend, events, monkeyp
     assert "own_loop=True" in warning.text
     assert "idle" not in warning.text
     assert warning.fields["trigger"] == ("" if in_subtask else "orders")
+
+
+def test_task_of_a_library_is_named_instead_of_the_script_that_runs_the_loop():
+    library, proceed = AsyncExitStack(), threading.Event()
+    library.callback(proceed.wait, TIMEOUT)
+    script = threading.Thread(target=lambda: asyncio.run(library.aclose()))
+    script.start()
+    try:
+        wait_until(lambda: thread_line(script.ident).startswith("aclose() at contextlib.py:"))
+    finally:
+        proceed.set()
+        script.join()
 
 
 def test_blocked_loop_is_reported_once_and_does_not_delay_the_stop(backend, events, monkeypatch):
