@@ -212,11 +212,11 @@ FORWARDERS: dict[str, dict[str, str]] = {
     "jmsclient.history.rows": {"parked_of": "jmsclient.history.sql.rows:parked_from_row"},
     "jmsclient.history.sql_tables": {
         "Times": "jmsclient.history.sql.tables:StoreClock",
-        "given_text": "jmsclient.history.sql.tables:decode_key_part",
-        "kept_text": "jmsclient.history.sql.tables:encode_key",
-        "limit": "jmsclient.history.sql.tables:set_timeouts",
-        "may_be_of_one_connection": "jmsclient.history.sql.tables:is_in_memory",
-        "take_turns": "jmsclient.history.sql.tables:lock_entries",
+        "given_text": "jmsclient.history.sql_tables:decode_key_part",
+        "kept_text": "jmsclient.history.sql_tables:encode_key",
+        "limit": "jmsclient.history.sql_tables:set_timeouts",
+        "may_be_of_one_connection": "jmsclient.history.sql_tables:is_in_memory",
+        "take_turns": "jmsclient.history.sql_tables:lock_entries",
     },
     "jmsclient.history.sqlite": {"SWEPT_AT_ONCE": "jmsclient.history.sql.sqlite:SWEEP_BATCH_SIZE"},
     # testing

@@ -14,7 +14,7 @@ from jmsclient import HistoryUnavailableError, Worker, WorkerOptions, connect
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.history.sql.store import SqlHistory
-from jmsclient.history.sql.tables import schema
+from jmsclient.history.sql_tables import schema
 from tests.support.history import KINDS
 from tests.support.waiting import wait_until
 

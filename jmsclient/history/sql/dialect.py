@@ -10,11 +10,12 @@ from typing import Any, Generic, Literal, TypeVar
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
+from jmsclient.history.sql import statements
 from jmsclient.history.sql.databases import DIALECTS, load
 from jmsclient.history.sql.drivers import Driver, Result, driver_of
 from jmsclient.history.sql.marks import ServerMark, ServerState
 from jmsclient.history.sql.rows import Key, RowWriter
-from jmsclient.history.sql.statements import CREATE_PARKED_INDEX, KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
+from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX
 
 D = TypeVar("D", bound=Driver)
 Write = tuple[str, Sequence[Any]]
@@ -47,10 +48,11 @@ class Dialect(ABC, Generic[D]):
     """Whether an UPDATE of a missing row keeps its neighbours from being inserted."""
     has_predicate_locks = False
     """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
-    writer: RowWriter = WRITER
-    post_notice: str = POST_NOTICE
+    blob = "BLOB"
+    writer: RowWriter = statements.WRITER
+    post_notice: str = statements.POST_NOTICE
     position_in_envelope = "instr(envelope, ?)"
-    add_parked_index = CREATE_PARKED_INDEX
+    add_parked_index = statements.CREATE_PARKED_INDEX
     """The statement that adds `PARKED_INDEX` to an older table. On a server, it blocks no writer, and needs autocommit."""
     index_hint = ""
     """The clause that makes a query use the index `{}`."""
@@ -60,9 +62,9 @@ class Dialect(ABC, Generic[D]):
 
     # -- tables -------------------------------------------------------------------------------------------------------
 
-    @abstractmethod
     def history_schema(self) -> list[str]:
         """Return the statements that create the history's missing tables. The last creates the table of notices."""
+        return [statement.format(blob=self.blob) for statement in statements.HISTORY]
 
     @abstractmethod
     def outbox_schema(self) -> list[str]:
@@ -84,10 +86,6 @@ class Dialect(ABC, Generic[D]):
 
     def is_in_memory(self, driver: D) -> bool:
         """Return whether the database is in memory, where other connections may not share it."""
-        return False
-
-    def uses_snapshot(self, driver: D) -> bool:
-        """Return whether the open transaction is known to fail if it writes a row that changed after its first query."""
         return False
 
     def encode_key(self, key: Sequence[str]) -> Sequence[str]:
@@ -185,7 +183,7 @@ class Dialect(ABC, Generic[D]):
 
     def purge(self, driver: D, now: float, limit: int) -> int:
         """Delete at most `limit` expired entries, and return their number."""
-        return driver.execute(PURGE, (now, limit, now)).count
+        return driver.execute(statements.PURGE, (now, limit, now)).count
 
     # -- a server's entries, time and marks; see `marks.py` -----------------------------------------------------------
 

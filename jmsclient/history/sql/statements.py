@@ -24,14 +24,6 @@ COPY = f"SELECT envelope FROM jmsclient_parked WHERE {_KEY}"
 ADD = f"UPDATE jmsclient_parked SET envelope = ? WHERE {_KEY}"
 APPEND = f"UPDATE jmsclient_parked SET envelope = envelope || ? WHERE {_KEY}"
 UNPARK = f"DELETE FROM jmsclient_parked WHERE {_KEY}"
-# CROSS JOIN makes SQLite start from the few parked messages, not from all entries. PostgreSQL plans it as any inner join.
-_PARKED = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
-        e.decision, e.decided_by, e.decided_at
-    FROM jmsclient_parked p CROSS JOIN jmsclient_entries e
-    WHERE e.namespace = p.namespace AND e.trigger_id = p.trigger_id AND e.source = p.source AND e.id = p.id
-    AND p.namespace = ? AND (? = '' OR p.trigger_id = ?) AND {} ORDER BY p.parked_at, p.trigger_id, p.id LIMIT ?"""
-UNDECIDED = _PARKED.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= ?)")
-DECIDED = _PARKED.format("e.decision IS NOT NULL AND e.lease_until <= ?")
 PARKED_INDEX = "jmsclient_entries_parked"
 """The index that lists parked messages. Tables from older releases may lack it, which only costs speed."""
 CREATE_PARKED_INDEX = f"""CREATE INDEX IF NOT EXISTS {PARKED_INDEX} ON jmsclient_entries
@@ -71,23 +63,16 @@ MESSAGE_COLUMNS = f"""{_QUEUE_COLUMNS}, state TEXT NOT NULL DEFAULT 'waiting', o
         stored_at DOUBLE PRECISION NOT NULL, reason TEXT"""
 CREATE_LEASES = f"""CREATE TABLE IF NOT EXISTS jmsclient_outbox_leases ({_QUEUE_COLUMNS}, owner TEXT NOT NULL,
         lease_until DOUBLE PRECISION NOT NULL, PRIMARY KEY (namespace, trigger_id, destination))"""
-
-
-def history_schema(blob: str) -> list[str]:
-    """Return the definitions of the history's tables. `blob` is the database's type for bytes."""
-    key = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, source TEXT NOT NULL, id TEXT NOT NULL"
-    primary_key = "PRIMARY KEY (namespace, trigger_id, source, id)"
-    return [
-        f"""CREATE TABLE IF NOT EXISTS jmsclient_entries ({key},
+_KEY_COLUMNS = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, source TEXT NOT NULL, id TEXT NOT NULL"
+_PRIMARY_KEY = "PRIMARY KEY (namespace, trigger_id, source, id)"
+ENTRIES = f"""CREATE TABLE IF NOT EXISTS jmsclient_entries ({_KEY_COLUMNS},
         state TEXT NOT NULL, token TEXT NOT NULL, fencing_token BIGINT NOT NULL, lease_until DOUBLE PRECISION,
         attempt INTEGER NOT NULL, started_at DOUBLE PRECISION NOT NULL, updated_at DOUBLE PRECISION NOT NULL,
         expires_at DOUBLE PRECISION NOT NULL, made_over TEXT, left_by TEXT, outcome TEXT, reason TEXT, owner TEXT,
-        body_hash {blob}, copies INTEGER NOT NULL, version INTEGER NOT NULL, decision TEXT, decided_by TEXT,
-        decided_at DOUBLE PRECISION, {primary_key})""",
-        "CREATE INDEX IF NOT EXISTS jmsclient_entries_expire ON jmsclient_entries (expires_at)",
-        CREATE_PARKED_INDEX,
-        f"""CREATE TABLE IF NOT EXISTS jmsclient_parked ({key}, parked_at DOUBLE PRECISION NOT NULL,
-        delivery_count INTEGER NOT NULL, envelope {blob} NOT NULL, {primary_key})""",
-        "CREATE TABLE IF NOT EXISTS jmsclient_clock (boot_id TEXT NOT NULL, clock_offset DOUBLE PRECISION NOT NULL)",
-        CREATE_NOTICES,
-    ]
+        body_hash {{blob}}, copies INTEGER NOT NULL, version INTEGER NOT NULL, decision TEXT, decided_by TEXT,
+        decided_at DOUBLE PRECISION, {_PRIMARY_KEY})"""
+PARKED = f"""CREATE TABLE IF NOT EXISTS jmsclient_parked ({_KEY_COLUMNS}, parked_at DOUBLE PRECISION NOT NULL,
+        delivery_count INTEGER NOT NULL, envelope {{blob}} NOT NULL, {_PRIMARY_KEY})"""
+_EXPIRY_INDEX = "CREATE INDEX IF NOT EXISTS jmsclient_entries_expire ON jmsclient_entries (expires_at)"
+_CLOCK = "CREATE TABLE IF NOT EXISTS jmsclient_clock (boot_id TEXT NOT NULL, clock_offset DOUBLE PRECISION NOT NULL)"
+HISTORY = (ENTRIES, _EXPIRY_INDEX, CREATE_PARKED_INDEX, PARKED, _CLOCK, CREATE_NOTICES)

@@ -450,7 +450,8 @@ class SqlHistory(PagedHistory):
     @contextmanager
     def _limited_transaction(self, *, writes: bool) -> Iterator[Driver]:
         with self._connection_slot(), self._connection(self._time_limit, writes=writes) as driver:
-            tables.set_timeouts(driver, self._timeout)
+            for statement in dialect_of(driver).limit_transaction(driver, self._timeout):
+                driver.execute(statement)
             yield driver
 
     @contextmanager

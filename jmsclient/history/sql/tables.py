@@ -7,12 +7,11 @@ A database server has its own clock; SQLite uses the boot clock plus a stored of
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.events import emit
-from jmsclient.history.entries import Renew
-from jmsclient.history.sql.dialect import dialect_named, dialect_of
+from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, driver_of, run
 from jmsclient.history.sql.rows import Key
 from jmsclient.system.boot_clock import BootClock
@@ -21,21 +20,6 @@ NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "j
 # Both lists are in the order of creation. The last table of each holds nothing that must last.
 HISTORY_TABLES = ("jmsclient_entries", "jmsclient_parked", "jmsclient_clock", "jmsclient_notices")
 OUTBOX_TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
-
-
-def schema(dialect: str) -> list[str]:
-    """Generate the history tables' definitions for a migration.
-
-    Args:
-        dialect: "postgresql", "mysql" (also for MariaDB) or "sqlite".
-
-    Returns:
-        The SQL statements.
-
-    Raises:
-        ConfigurationError: The dialect is unsupported.
-    """
-    return dialect_named(dialect).history_schema()
 
 
 def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
@@ -67,11 +51,6 @@ def _dropped(connection: Any, names: Sequence[str]) -> list[str]:
     # Without transactional DDL, another process may still be creating the later tables.
     expected = names[:-1] if dialect_of(connection).has_transactional_ddl else names[:last]
     return [name for name in expected if missing(connection, [name])]
-
-
-def is_in_memory(connection: Any) -> bool:
-    """Return whether this is an in-memory database, which other connections may not share."""
-    return dialect_of(connection).is_in_memory(driver_of(connection))
 
 
 class StoreClock:
@@ -111,40 +90,7 @@ def load_clock_offset(driver: Driver, clock: BootClock, offset_table: str, entri
     return offset
 
 
-def uses_snapshot(connection: Any) -> bool:
-    """Return whether the open transaction fails if it writes a row that changed after its first query."""
-    return dialect_of(connection).uses_snapshot(driver_of(connection))
-
-
 def renewal_key(key: Key) -> Key:
     """Return the key of the row that holds an entry's renewed lease while the entry's own row must not change."""
     namespace, trigger, source, id_ = key
     return (namespace, trigger, "renewal", f"{source}:{id_}")
-
-
-def set_timeouts(connection: Any, seconds: float) -> None:
-    """Limit the time of each statement in a new transaction (TR-49).
-
-    This also sets READ COMMITTED, so that the transaction sees the writes of a lock holder after it has waited for the lock.
-    """
-    for statement in dialect_of(connection).limit_transaction(driver_of(connection), seconds):
-        run(connection, statement)
-
-
-def lock_entries(connection: Any, keys: Iterable[Key]) -> None:
-    """Lock these entries against other writers until the transaction ends."""
-    by_namespace: dict[str, list[Renew]] = {}
-    for namespace, trigger, source, id_ in keys:
-        by_namespace.setdefault(namespace, []).append(Renew(trigger=trigger, source=source, id=id_, token=""))
-    for namespace, commands in by_namespace.items():
-        dialect_of(connection).lock(driver_of(connection), namespace, commands)
-
-
-def encode_key(connection: Any, key: Sequence[str]) -> Key:
-    """Return a key in the form that this database stores."""
-    return tuple(dialect_of(connection).encode_key(key))  # type: ignore[return-value]
-
-
-def decode_key_part(connection: Any, text: str) -> str:
-    """Reverse `encode_key` for one part of a key."""
-    return dialect_of(connection).decode_key_part(text)

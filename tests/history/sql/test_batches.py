@@ -11,11 +11,11 @@ import psycopg
 import pytest
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history import Claim, Complete, SqlHistory
+from jmsclient.history import Claim, Complete, SqlHistory, sql_tables
 from jmsclient.history.commands import Outgoing, Park, Release, Renew
 from jmsclient.history.entries import apply
 from jmsclient.history.outbox import OutboxQueue
-from jmsclient.history.sql import failover, statements, tables
+from jmsclient.history.sql import failover, statements
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.postgresql import psycopg as psycopg_driver
 from jmsclient.history.sql.rows import from_row, to_row
@@ -62,7 +62,7 @@ def test_stored_rows_match_state_machine(connect, history, size, fields):
     for commands in (group(Claim, size, **fields), group(Complete, size, outcome=SPECIAL_TEXT, history_ttl=600)):
         submit(history, commands)
         with closing(connect()) as connection:
-            [row] = run(connection, statements.SELECT, tables.encode_key(connection, key_of(history, commands[-1]))).rows
+            [row] = run(connection, statements.SELECT, sql_tables.encode_key(connection, key_of(history, commands[-1]))).rows
         stored = from_row(row)
         assert row == pytest.approx(to_row(apply(before, commands[-1], stored.updated_at)[0]), abs=0.9)
         before = stored
@@ -101,7 +101,7 @@ def test_every_write_waits_for_an_entry_lock_held_by_an_older_jmsclient_version(
         partial(connect, options="-c lock_timeout=200"), namespace=history.namespace, operation_timeout=0.2
     )
     with short_timeout_history, connect() as older_worker:
-        tables.lock_entries(older_worker, [key_of(history, commands[-1])])
+        sql_tables.lock_entries(older_worker, [key_of(history, commands[-1])])
         with pytest.raises(HistoryUnavailableError):
             submit(short_timeout_history, commands)
 

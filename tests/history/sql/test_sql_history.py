@@ -23,7 +23,7 @@ from jmsclient.events import Event
 from jmsclient.history import Complete, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.failures import connect_error
 from jmsclient.history.sql.drivers import driver_of, run
-from jmsclient.history.sql.tables import schema
+from jmsclient.history.sql_tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import verbs

@@ -21,7 +21,7 @@ from jmsclient.history.sql.dialect import Activity, Dialect, Write
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT
 from jmsclient.history.sql.marks import NOT_DURABLE, ON_DISK, ON_STANDBYS, ServerMark, ServerState, parse_mark
 from jmsclient.history.sql.postgresql import upserts
-from jmsclient.history.sql.postgresql.driver import SHOW_ISOLATION, PostgresqlDriver
+from jmsclient.history.sql.postgresql.driver import PostgresqlDriver
 from jmsclient.history.sql.postgresql.upserts import NO_FLUSH, escape, idle_timeout, timeout_statements
 from jmsclient.history.sql.rows import Key, from_row
 from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS
@@ -60,13 +60,11 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     """The dialect of PostgreSQL."""
 
     has_predicate_locks = True
+    blob = "BYTEA"
     writer = replace(statements.WRITER, copy=None, add=statements.APPEND)
     position_in_envelope = "position(? IN envelope)"
     add_parked_index = statements.CREATE_PARKED_INDEX.replace("INDEX", "INDEX CONCURRENTLY")
     parked_order = "decision, lease_until"
-
-    def history_schema(self) -> list[str]:
-        return statements.history_schema("BYTEA")
 
     def outbox_schema(self) -> list[str]:
         columns = f"id BIGINT GENERATED ALWAYS AS IDENTITY, {MESSAGE_COLUMNS}, envelope BYTEA NOT NULL"
@@ -94,9 +92,6 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
             raise HistorySetupError(
                 f"the history's database: PostgreSQL {version} is too old; upgrade to {_OLDEST_VERSION} or later"
             )
-
-    def uses_snapshot(self, driver: PostgresqlDriver) -> bool:
-        return driver.execute(SHOW_ISOLATION).rows[0][0] in _SNAPSHOT_LEVELS
 
     def encode_key(self, key: Sequence[str]) -> Sequence[str]:
         return tuple(map(escape, key))

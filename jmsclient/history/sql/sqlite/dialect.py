@@ -26,9 +26,6 @@ class SqliteDialect(Dialect[Driver]):
     has_server = False
     index_hint = "INDEXED BY {}"
 
-    def history_schema(self) -> list[str]:
-        return statements.history_schema("BLOB")
-
     def outbox_schema(self) -> list[str]:
         columns = f"id INTEGER PRIMARY KEY AUTOINCREMENT, {MESSAGE_COLUMNS}, envelope BLOB NOT NULL"
         return [

@@ -31,20 +31,8 @@ SHARED_MEMORY_LOCK_RANGE is the equivalent for the `-shm` file.
 """
 SHARED_MEMORY_LOCK_RANGE = 128, 1
 
-_SCHEMA = (
-    """CREATE TABLE entries (
-        namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, source TEXT NOT NULL, id TEXT NOT NULL,
-        state TEXT NOT NULL, token TEXT NOT NULL, fencing_token INTEGER NOT NULL, lease_until REAL, attempt INTEGER NOT NULL,
-        started_at REAL NOT NULL, updated_at REAL NOT NULL, expires_at REAL NOT NULL, made_over TEXT, left_by TEXT,
-        outcome TEXT, reason TEXT, owner TEXT, body_hash BLOB, copies INTEGER NOT NULL, version INTEGER NOT NULL,
-        decision TEXT, decided_by TEXT, decided_at REAL,
-        PRIMARY KEY (namespace, trigger_id, source, id)) WITHOUT ROWID""",
-    """CREATE TABLE parked (
-        namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, source TEXT NOT NULL, id TEXT NOT NULL,
-        parked_at REAL NOT NULL, delivery_count INTEGER NOT NULL, envelope BLOB NOT NULL,
-        PRIMARY KEY (namespace, trigger_id, source, id))""",
-    "CREATE TABLE boot (boot_id TEXT NOT NULL, clock_offset REAL NOT NULL)",
-)
+_ENTRIES, _PARKED = (table.format(blob="BLOB").replace("jmsclient_", "") for table in (statements.ENTRIES, statements.PARKED))
+_SCHEMA = (f"{_ENTRIES} WITHOUT ROWID", _PARKED, "CREATE TABLE boot (boot_id TEXT NOT NULL, clock_offset REAL NOT NULL)")
 _MIGRATE_FROM_FORMAT_1 = tuple(
     f"ALTER TABLE entries ADD COLUMN {column}" for column in ("decision TEXT", "decided_by TEXT", "decided_at REAL")
 )
