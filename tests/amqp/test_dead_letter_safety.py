@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from jmsclient import Queue, Topic, connect
 from jmsclient.cli.dead_letters import retry
+from jmsclient.operations.dead_letters import peek_messages
 from tests.support.amqp.dead_letters import count, failing_worker, receive_all
 from tests.support.waiting import wait_until
 
@@ -139,3 +140,14 @@ def test_deleted_error_queue_loses_no_later_message(rabbit, name):
         send(rabbit.url, name)
         wait_until(lambda: count(worker, "dead_lettered") == 2)
     assert receive_all(rabbit.url, errors) == ["order"]
+
+
+def test_listing_never_moves_dead_letters_out_of_a_declared_error_queue(rabbitmq4_url, name):
+    errors = f"{name}-errors"
+    with failing_worker(rabbitmq4_url, name, error_destination=errors) as worker:
+        send(rabbitmq4_url, name)
+        wait_until(lambda: count(worker, "dead_lettered"))
+    with connect(rabbitmq4_url) as connection:
+        for _ in range(25):  # the default delivery limit is 20
+            wait_until(lambda: list(peek_messages(connection, Queue(errors), 1)))
+    assert receive_all(rabbitmq4_url, errors) == ["order"]

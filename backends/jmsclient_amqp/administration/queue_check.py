@@ -14,10 +14,12 @@ from jmsclient.errors import (
     IllegalStateError,
     InvalidDestinationError,
     JmsClientError,
+    MessageFormatError,
     RequestTimeoutError,
     ResourceAllocationError,
 )
 from jmsclient.message import Content
+from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.transport.contract import Arrival, NotAQueueError, ReceiverSpec
 from jmsclient_amqp.administration.exchange_routes import exchange_route
 from jmsclient_amqp.connection.context import AmqpContext
@@ -49,6 +51,8 @@ class QueueCheck:
         product = self._context.product
         _check_name(product, destination)
         if isinstance(queues := self._context.queues, DeclaredQueues):
+            if any(_is_dead_letter_for(destination, message) for message in messages):
+                queues.error_queues.add(product.address_format.queue_name(destination))
             return exchange_route(queues, product.address_format, destination, messages, deadline)
         if product.provider == "artemis" and self._can_list_queues and (route := self._find_artemis_route(destination, messages)):
             return route
@@ -124,6 +128,13 @@ def _check_name(product: ProductProfile, destination: Destination) -> None:
         part.strip().startswith(address_format.topic_prefix) for part in address_format.address(destination).split(",")
     ):
         raise NotAQueueError.of(destination)
+
+
+def _is_dead_letter_for(destination: Destination, message: Content) -> bool:
+    """Return whether a worker is dead-lettering the message to `destination`. A requeued one still names its error queue."""
+    with suppress(MessageFormatError):
+        return message.header("destination") == destination.address and FAILED_AT in message.properties()
+    return False
 
 
 def _browser_refusal(session: AmqpSession, destination: Destination, deadline: float | None) -> str:

@@ -53,6 +53,8 @@ class DeclaredQueues:
     """Looks up queues and declares missing queues for one connection. Call it from any thread except the I/O thread."""
 
     def __init__(self, context: AmqpContext) -> None:
+        self.error_queues: set[str] = set()
+        """The queues that are declared without a delivery limit, because each listing of dead letters counts as a delivery."""
         self._context = context
         self._declare = context.settings.declare
         self._link_pair = LinkPair(context)
@@ -225,7 +227,8 @@ class DeclaredQueues:
             return {"x-queue-type": "quorum", "x-delivery-limit": -1} if quorum else {"x-queue-type": "classic"}
         at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"} if quorum else {}
         routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTER_QUEUE}
-        return {"x-queue-type": "quorum" if quorum else "classic", **routing, **at_least_once}
+        unlimited = {"x-delivery-limit": -1} if quorum and name in self.error_queues else {}
+        return {"x-queue-type": "quorum" if quorum else "classic", **routing, **at_least_once, **unlimited}
 
     def _manual_instructions(self, name: str) -> str:
         arguments = json.dumps(self.default_arguments(name))
