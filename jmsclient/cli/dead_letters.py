@@ -8,7 +8,7 @@ is not retried a second time. From a topic or stream, `retry` and `drop` take on
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -283,11 +283,23 @@ class _Service(ExitStack):
     def print_left(self) -> None:
         """Explain the messages that were not taken."""
         for other, count in self.left.items():
-            if other is None:
+            if other is None and self._url and self._namespace != UNNAMED:
+                advice = (
+                    "may be another service's, because your history has no such failure; check them before you add --assume-ours"
+                )
+            elif other is None:
                 advice = "may be another service's; give --history and --namespace, or check them and add --assume-ours"
             else:
                 advice = f"failed in service {other!r}; to act for that service, give --history and its --namespace"
             echo(f"left {count:,} from a topic or stream that {advice}", err=True)
+
+    def print_others(self, messages: Iterable[Message]) -> None:
+        """Point out the selected messages of other services. Those from a queue are taken whichever service they name."""
+        services = Counter(record_of(message).service for message in messages)
+        if self._name != UNNAMED or len(services) > 1:
+            for other, count in services.items():
+                if other not in (None, self._name):
+                    echo(f"this includes {count:,} that failed in service {other!r}; --service selects one service", err=True)
 
     def park_for_trigger(self, message: Message) -> str | None:
         """Park the message in the history. Return None on success, or the reason why it remains a dead letter."""
@@ -381,6 +393,7 @@ def _select_messages(
                     selection.append((queue, letters, messages))
                     selected += messages
         service.print_left()
+        service.print_others(selected)
         if missing := letter_filter.missing(selected) if limit is None else []:
             where = f"{queues} for this service" if service.left else queues
             raise click.ClickException(f"not on {where}, so nothing was done: {', '.join(missing)}")

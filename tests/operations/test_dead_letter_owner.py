@@ -9,7 +9,7 @@ from jmsclient import Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.destination import Queue
 from jmsclient.history import open_history
-from jmsclient.message.dead_letter import SERVICE, SUBSCRIPTION
+from jmsclient.message.dead_letter import ORIGINAL_DESTINATION, SERVICE, SUBSCRIPTION
 from jmsclient.operations.console.actions import settle_dead_letters
 from jmsclient.operations.console.dead_letter_index import identify
 from jmsclient.operations.console.deployment import Deployment
@@ -96,6 +96,14 @@ def test_commands_show_and_filter_by_service_and_subscription(services):
     assert services.remaining() == ["shipping"]
 
 
+def test_drop_points_out_another_services_dead_letter_from_a_queue(services):
+    for name in ("billing", "shipping"):
+        services.connection.send("DLQ", "tea", properties={ORIGINAL_DESTINATION: "queue:///jobs", SERVICE: name})
+    _, _, error = services.run("dead-letters drop --all --yes --namespace shipping")
+    assert "includes 1 that failed in service 'billing'" in error
+    assert "shipping" not in error
+
+
 def test_released_dead_letter_without_an_entry_needs_confirmation_and_is_not_deleted_unrun(services):
     services.fail()
     services.as_released()
@@ -104,6 +112,7 @@ def test_released_dead_letter_without_an_entry_needs_confirmation_and_is_not_del
     retry = "dead-letters retry --all --history sqlite:later.db --namespace shipping"
     code, _, error = services.run(retry)
     assert (code, "--assume-ours" in error, len(services.remaining())) == (1, True, 2)
+    assert "give --history" not in error
     assert services.run(f"{retry} --assume-ours")[0] == 1
     with open_history("sqlite:later.db", namespace="shipping") as history:
         assert (len(history.decided(TOPIC)), len(services.remaining())) == (1, 1)
