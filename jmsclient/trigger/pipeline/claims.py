@@ -242,7 +242,7 @@ class ClaimBatcher:
     def _on_reply(self, items: Sequence[WorkItem], reply: Reply) -> None:
         """Handle a claim reply that applies to all of these messages."""
         in_flight, waiting = self._in_flight, self.waiting
-        if reply is KNOWN and not in_flight.has_info_listeners:
+        if reply is KNOWN and not in_flight.has_info_listeners and items[0].parked is None:
             items = self._accept_duplicates(items)
         running = in_flight.running
         for item in items:
