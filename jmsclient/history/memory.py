@@ -183,7 +183,7 @@ class MemoryHistory(PagedHistory):
         before = None if record is None else record.stored
         after, reply = apply(before, command, now)
         if after is None:
-            self._records.pop(key, None)
+            self._parked_index.move(key, self._records.pop(key, None), None)
         elif after is not before:
             if isinstance(command, Complete) and command.outgoing:
                 self.outbox.add(command.trigger, command.outgoing)

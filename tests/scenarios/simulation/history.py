@@ -66,15 +66,18 @@ class HistoryServer:
     def decided(self) -> list[str]:
         """The ids of the stored copies that a worker still has to finish, excluding incomplete join sets."""
         undecided = {(record.source, record.id) for record in self.store.in_doubt()}
-        copies = [record for record in self.store._parked_records(None) if record.stored.decision != "join"]
+        copies = [record for record in self._parked_records() if record.stored.decision != "join"]
         return [record.copy.id for record in copies if (record.copy.source, record.copy.id) not in undecided]
+
+    def _parked_records(self):
+        return [record for record in self.store._records.values() if record.copy is not None]
 
     def forget(self) -> None:
         """Lose all entries, and mark all later claim replies as cautious."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
         records += self.store.outbox.delayed(TRIGGER, NO_LIMIT)
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
-        self.forgotten |= {order_in(stored.copy.id) for stored in self.store._parked_records(None)}
+        self.forgotten |= {order_in(stored.copy.id) for stored in self._parked_records()}
         positions = self.store.outbox._positions  # on Redis they follow the clock
         self.store = MemoryHistory()
         self.store.outbox._positions = positions
