@@ -150,9 +150,7 @@ class SqlOutbox(OutboxStore):
             now = self._now(driver)
             if not dialect_of(driver).lease_queue(driver, key, owner, now, now + lease):
                 return None
-            head_rows = _run_indexed(
-                driver, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
-            ).rows
+            head_rows = _run_indexed(driver, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT {BATCH_MESSAGES}", key).rows
             if not head_rows:
                 return []
             # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
@@ -160,11 +158,8 @@ class SqlOutbox(OutboxStore):
             rows = _run_indexed(driver, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked_keys(driver, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
-                _run_indexed(
-                    driver,
-                    f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING_CONDITION} AND {_id_condition(held)}",
-                    key,
-                )
+                condition = f"{_WAITING_CONDITION} AND {_id_condition(held)}"
+                _run_indexed(driver, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {condition}", key)
         return [(position, order_key, bytes(envelope)) for position, order_key, envelope in rows if order_key not in blocked]
 
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
@@ -234,10 +229,8 @@ class SqlOutbox(OutboxStore):
         key = self._key(trigger)
         in_range = "FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = ? AND state BETWEEN ? AND ?"
         with self._writing_to(key) as driver:
-            select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT ?"
-            head_rows = _within_batch_bytes(
-                _run_indexed(driver, select, (*key, _DELAYED, _delayed_state(now), BATCH_MESSAGES)).rows
-            )
+            select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT {BATCH_MESSAGES}"
+            head_rows = _within_batch_bytes(_run_indexed(driver, select, (*key, _DELAYED, _delayed_state(now))).rows)
             if not head_rows:
                 return 0
             batch = f"{in_range} AND id + 0 IN ({','.join(str(row[0]) for row in head_rows)})"

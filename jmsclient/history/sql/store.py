@@ -184,8 +184,7 @@ class SqlHistory(PagedHistory):
         removed = 0
         while True:
             with self._writing() as driver:
-                now = self._store_clock.now(driver)
-                swept = dialect_of(driver).purge(driver, now, SWEEP_BATCH_SIZE)
+                swept = dialect_of(driver).purge(driver, self._store_clock.now(driver), SWEEP_BATCH_SIZE)
             removed += swept
             if swept < SWEEP_BATCH_SIZE:
                 return removed
