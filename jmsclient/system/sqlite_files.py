@@ -135,6 +135,11 @@ def wal_path(path: Path) -> Path:
     return path.with_name(f"{path.name}-wal")
 
 
+def shared_memory_of(path: Path) -> Path:
+    """Return the path of the `-shm` file, through which processes coordinate their use of the write-ahead log."""
+    return path.with_name(f"{path.name}-shm")
+
+
 class ReplacementDetector:
     """Detects that open files have been deleted or replaced.
 

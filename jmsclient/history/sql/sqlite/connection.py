@@ -21,14 +21,13 @@ from jmsclient.events import emit
 from jmsclient.history.entries import Claim
 from jmsclient.history.failures import history_error
 from jmsclient.history.sql.drivers import inherited
-from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, fork_locks, prepare, shared_memory_of
+from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, prepare
 from jmsclient.history.suggestions import trust_command
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
-from jmsclient.system.sqlite_files import ReplacementDetector, wal_path
-
-_SELECT_LAST_LOSS = "SELECT max(at) FROM losses"
+from jmsclient.system.sqlite_files import ReplacementDetector, shared_memory_of, wal_path
+from jmsclient.system.sqlite_locks import fork_locks
 
 
 class SqliteConnection:
@@ -186,7 +185,7 @@ class SqliteConnection:
         return self._connection
 
     def _read_loss(self, connection: sqlite3.Connection) -> float:
-        (lost_at,) = connection.execute(_SELECT_LAST_LOSS).fetchone()
+        (lost_at,) = connection.execute("SELECT max(at) FROM losses").fetchone()
         return -math.inf if lost_at is None else float(lost_at)
 
     def _unavailable(self, reason: object) -> HistoryUnavailableError:

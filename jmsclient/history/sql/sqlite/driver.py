@@ -14,8 +14,8 @@ from typing import Any
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import causes, is_write_outage
 from jmsclient.history.sql.drivers import Driver, Result
-from jmsclient.history.sql.sqlite.file import fork_locks
 from jmsclient.system.sqlite_files import ReplacementDetector, never_close
+from jmsclient.system.sqlite_locks import fork_locks
 
 _SYNCHRONOUS_NORMAL = 1
 _run_numbers = itertools.count()

@@ -6,8 +6,6 @@ last stored time if that is later. Leases therefore end with a reboot, while `hi
 
 from __future__ import annotations
 
-import contextlib
-import os
 import sqlite3
 import time
 from pathlib import Path
@@ -17,19 +15,11 @@ from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.drivers import driver_of
 from jmsclient.system.boot_clock import BootClock
-from jmsclient.system.fork import after_fork
-from jmsclient.system.locks import lock_range_shared
 from jmsclient.system.sqlite_files import DatabaseKind, make_durable, record_name
 
 APPLICATION_ID = 0x4A4D5348  # "JMSH"
 FORMAT = 2
 KIND = DatabaseKind(name="history", application_id=APPLICATION_ID, format=FORMAT)
-SHARED_LOCK_RANGE = 0x40000002, 510
-"""The offset and length of the bytes that SQLite locks in shared mode while it has a database file open.
-
-SHARED_MEMORY_LOCK_RANGE is the equivalent for the `-shm` file.
-"""
-SHARED_MEMORY_LOCK_RANGE = 128, 1
 
 _ENTRIES, _PARKED = (table.format(blob="BLOB").replace("jmsclient_", "") for table in (statements.ENTRIES, statements.PARKED))
 _SCHEMA = (f"{_ENTRIES} WITHOUT ROWID", _PARKED, "CREATE TABLE boot (boot_id TEXT NOT NULL, clock_offset REAL NOT NULL)")
@@ -52,11 +42,6 @@ _ADD_PARKED_INDEX = (
 )
 
 
-def shared_memory_of(path: Path) -> Path:
-    """Return the path of the `-shm` file, through which processes coordinate their use of the write-ahead log."""
-    return path.with_name(f"{path.name}-shm")
-
-
 def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
     """Open an existing file with commits that survive a power failure. `wait` is the timeout for locks, in seconds."""
     uri = f"{path.as_uri()}?mode=rw"
@@ -67,42 +52,6 @@ def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
         connection.close()
         raise
     return connection
-
-
-class ForkLockKeeper:
-    """Makes a forked child acquire the shared locks on the SQLite files that its parent has open.
-
-    A child inherits SQLite's record of the parent's locks, but not the locks themselves. Without them, another process that opens
-    or closes the file would assume that it is the only user. It would remove or reset the write-ahead log while the child is using
-    it, and the child's writes would be lost. The child holds these locks until it exits.
-    """
-
-    def __init__(self) -> None:
-        self._paths: list[Path] = []  # one item per connection; needs no lock, because append and remove are atomic
-        self._descriptors: list[int] = []
-        after_fork(self._lock_in_child)
-
-    def add(self, path: Path) -> None:
-        """Record that a connection to the file was opened."""
-        self._paths.append(path)
-
-    def remove(self, path: Path) -> None:
-        """Record that a connection to the file was closed."""
-        self._paths.remove(path)
-
-    def _lock_in_child(self) -> None:
-        for path in set(self._paths):
-            self._lock(path, *SHARED_LOCK_RANGE)
-            self._lock(shared_memory_of(path), *SHARED_MEMORY_LOCK_RANGE)
-
-    def _lock(self, path: Path, start: int, length: int) -> None:
-        with contextlib.suppress(OSError):  # a deleted file needs no lock
-            file = os.open(path, os.O_RDONLY)
-            self._descriptors.append(file)  # never closed, because closing any descriptor releases all locks on the file
-            lock_range_shared(file, start, length)
-
-
-fork_locks = ForkLockKeeper()
 
 
 def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, migrate: bool) -> float:

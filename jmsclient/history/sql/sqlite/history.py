@@ -25,11 +25,9 @@ from jmsclient.history.sql.rows import COLUMNS, Key, RowWriter, from_row, list_n
 from jmsclient.history.sql.size import measure_size
 from jmsclient.history.sql.sqlite.connection import SqliteConnection
 from jmsclient.history.sql.statements import ADD, COPY, DELETE, SELECT, STATES, UNPARK
+from jmsclient.history.sql.store import SWEEP_BATCH_SIZE
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
-
-SWEEP_BATCH_SIZE = 500
-"""The number of rows that a sweep deletes before it releases the write lock."""
 
 _SELECT, _DELETE, _SELECT_ENVELOPE, _UPDATE_ENVELOPE, _UNPARK, _STATES = (
     statement.replace("jmsclient_", "") for statement in (SELECT, DELETE, COPY, ADD, UNPARK, STATES)
