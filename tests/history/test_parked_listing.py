@@ -58,9 +58,7 @@ def test_poll_passes_running_messages_and_keeps_the_place_of_a_retry(history):
 
 def test_scan_passes_messages_that_share_a_time(history):
     """An older release gives one time to all messages of a batch."""
-    if isinstance(history, MemoryHistory):
-        pytest.skip("no other release writes to this store")
-    if not isinstance(history, RedisHistory):
+    if not isinstance(history, RedisHistory | MemoryHistory):
         history._parking_clock.next = lambda now: 1000.5
     park_all(history)
     if isinstance(history, RedisHistory):
