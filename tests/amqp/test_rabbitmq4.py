@@ -267,7 +267,7 @@ def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, na
     with jmsclient.connect(rabbitmq4_url) as connection, worker:
         connection.create_session().create_producer(jmsclient.Queue(name)).send(name)
         consumer = connection.create_session().create_consumer("DLQ")
-        while (message := consumer.receive(TIMEOUT)) is not None and message.text != name:
+        while (message := consumer.receive(TIMEOUT)) is not None and message.body != name:
             pass  # another test's dead letter
     assert message is not None
     assert message.properties["JMS_jmsclient_reason"] == "handler_failed"
