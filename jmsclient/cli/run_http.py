@@ -47,5 +47,5 @@ def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator
     # Close the console first. That ends its event streams, which would otherwise delay the server's shutdown.
     with HttpServer(address, application(health_source, [tokens, metrics_tokens], console)) as server, closing(console):
         emit("worker", "http_listening", f"worker {worker.name!r} answers at {server.url}", worker=worker.name, url=server.url)
-        tokens.announce(f"{server.url}/" if metrics_tokens else f"{server.url}/ and /metrics", worker.name)
+        tokens.announce(f"the console at {server.url}/" if metrics_tokens else f"{server.url}/ and /metrics", worker.name)
         yield

@@ -95,6 +95,13 @@ def test_restarted_child_keeps_trigger_state_set_by_remote_console(jmsclient: Co
 
 
 @pytest.mark.rule("OP-3")
+def test_warning_names_the_console_if_only_metrics_have_a_token(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", APP)
+    running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}")
+    running.wait_for(f"no token is configured for the console at {address(running)}/: set JMSCLIENT_HTTP_TOKENS")
+
+
+@pytest.mark.rule("OP-3")
 def test_metrics_token_does_not_authorize_the_console(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}", **TOKENS)
