@@ -42,6 +42,8 @@ $(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-library: pyproject
 	@test -x $(BIN)/pip || { echo "making $(VENV) with $(PYTHON), once"; $(PYTHON) -m venv $(VENV); } || \
 		{ echo "make: $(PYTHON) cannot make a virtual environment; on Debian: apt-get install python3-venv" >&2; exit 1; }
 	$(BIN)/pip install --disable-pip-version-check --only-binary ':all:' -e '.$(EXTRAS)'
+	@# pip does not compile an editable project. Without this, every process of the first test run would compile it and the tests.
+	@$(if $(EXTRAS),PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only >/dev/null || true)
 	@touch $@
 
 demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departures once each while the worker is killed three times
@@ -50,9 +52,9 @@ demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departure
 		$(if $(HISTORY),--history '$(HISTORY)') $(if $(KEEP),--keep '$(KEEP)')
 
 # The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. Some tests wait for timers
-# or other processes, so two test processes run per core.
+# or other processes, so two test processes run per core, and one more.
 test: export PYTHONDONTWRITEBYTECODE :=
-test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
+test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN) + 1)))
 # The quick tests keep their many small databases in memory, if /dev/shm has 2 GB free and allows programs.
 test: export TMPDIR ?= $(if $(QUICK),$(shell findmnt -bno AVAIL,TARGET,OPTIONS /dev/shm 2>/dev/null | awk '$$1 > 2e9 && !/noexec/ {print $$2; exit}'))
 test: $(if $(QUICK),$(QUICK_STAMP),$(STAMP))  ## run the quick tests (no servers); JMSCLIENT_REQUIRE_REAL=1 runs all tests
