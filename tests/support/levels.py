@@ -45,6 +45,7 @@ LONG_RUNS = (
     "amqp/test_reconnecting.py::*[rabbitmq-stop]",
     "cli/test_demo.py::test_every_departure_*",
     "contrib/test_django.py::*_after_kills_and_restarts",
+    "examples/test_billing.py::*_despite_kills_*[aiomysql]",
     "history/sql/test_chaos.py::*",
     "history/test_chaos_*",
     "jvm/test_providers.py::test_demo_*",
@@ -60,6 +61,9 @@ LONG_RUNS = (
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",
     "history/test_concurrent_claims.py::test_exactly_one_of_ten_processes_*",
+    "history/test_rolling_update.py::*_of_another_version[*-sqlite]",
+    "jms/test_signals.py::test_interrupts_do_not_strand_messages[scripted-*",
+    "jvm/test_first_start.py::test_same_steps_*[openwire]",
     "jvm/test_providers.py::test_conformance_*[openwire]",
     "jvm/test_providers.py::test_kills_and_restarts_*[openwire]",
     "jvm/test_providers.py::test_worker_on_sqs_*",
@@ -67,16 +71,18 @@ LONG_RUNS = (
     "jvm/vendors/test_vendors.py::*[ibm-javax]",
     "scenarios/interop/*",
     "scenarios/semantics/test_broker_semantics.py::*",
-    "scenarios/semantics/test_embedded_semantics.py::test_asyncio_in_memory_*",
+    "scenarios/semantics/test_embedded_triples.py::test_asyncio_in_memory_*",
     "scenarios/semantics/test_random_walk.py::test_random_walk_matches_model_on_artemis",
     "selector/test_against_artemis.py::*",
     "trigger/test_kill.py::*requeued*[sqlite-*",
+    "trigger/test_kill.py::*_when_the_worker_is_killed[*-redis-switching]",
     "worker/test_shared_resources.py::test_200_sending_triggers_*[outbox]",
-    # Every benchmark, once
+    # Checks of the checks: the simulation finds planted faults, and every benchmark runs
+    "scenarios/simulation/test_simulation.py::test_simulation_finds_planted_fault*",
     "benchmarks/test_bench.py::test_bench_prints_table_*",
     "benchmarks/test_bench.py::test_bench_starts_artemis_*",
 )
-"""Patterns of tests that repeat checks at a larger size, on a cluster or through another client."""
+"""Patterns of tests that repeat checks at a larger size, on a cluster or through another client, or that check a check."""
 
 
 def matches(test_id: str, patterns: tuple[str, ...]) -> bool:
@@ -106,7 +112,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by marker
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.option.markexpr == QUICK:
+        return
     expensive = {item.nodeid: item for item in items if item.get_closest_marker("real") or item.get_closest_marker("slow")}
     all_ids = set(expensive)
     for test_id, item in expensive.items():

@@ -131,9 +131,7 @@ ALL_CASES = [
     case for case in map(Case._make, product(Mode, ReceiveStyle, Buffering, SourceKind, Event, Feature, Window)) if possible(case)
 ]
 PAIRS = covering(ALL_CASES)
-"""Cases that cover every compatible pair of values, for real brokers."""
-TRIPLES = covering(ALL_CASES, strength=3)
-"""Cases that cover every compatible triple of values, for the embedded broker."""
+"""Cases that cover every compatible pair of values."""
 ASYNCIO_CASES = [case for case in ALL_CASES if case.style is not ReceiveStyle.LISTEN]
 """The cases for the asyncio API, which has no listeners."""
 ASYNCIO_PAIRS = covering(ASYNCIO_CASES)

@@ -9,6 +9,8 @@ import pytest
 from tests.scenarios.semantics.cases import ALL_CASES, Case
 from tests.scenarios.semantics.covering import covering
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("strength", [2, 3])
 def test_covering_subset_includes_every_combination_of_values(strength: int) -> None:
