@@ -62,7 +62,8 @@ class CancellingReceiver:
 @pytest.mark.rule("IF-42")
 @on_all_brokers
 @pytest.mark.parametrize(("runner", "prefetch"), [("asyncio", 0), ("asyncio", 100), ("uvloop", 1)], indirect=["runner"])
-@pytest.mark.parametrize("cancellations", [100, pytest.param(10_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("cancellations", [100, 10_000])
+@pytest.mark.slow
 async def test_random_cancellations_lose_nothing_and_repeat_nothing(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int, cancellations: int
 ) -> None:

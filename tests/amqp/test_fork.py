@@ -23,6 +23,7 @@ os.kill(os.getpid(), 9)
 
 @pytest.mark.rule("IF-10")
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
+@pytest.mark.slow
 def test_forked_child_does_not_keep_parent_connection_open() -> None:
     with Peer() as peer:
         arguments = [sys.executable, "-c", PROGRAM, peer.url]

@@ -33,6 +33,7 @@ def browse(jmsclient: CommandLine, *arguments: str, queue: str = "orders") -> li
     return result.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_browse_keeps_order_and_delivery_count(store: CommandLine) -> None:
     """Browsing does not consume or count a delivery (RA-7, IF-11)."""
     for _ in range(3):
@@ -43,6 +44,7 @@ def test_browse_keeps_order_and_delivery_count(store: CommandLine) -> None:
     assert browse(store) == []
 
 
+@pytest.mark.slow
 def test_selector_and_count_limit_the_output(store: CommandLine) -> None:
     assert browse(store, "--selector", "n < 2") == ["milk", "tea"]
     assert browse(store, "--selector", "n < 2", "--count", "1") == ["milk"]

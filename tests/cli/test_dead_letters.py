@@ -105,6 +105,7 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     assert list_dead_letters(failed) == []
 
 
+@pytest.mark.slow
 def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
     first, second, third = list_dead_letters(failed)
     assert list_dead_letters(failed, "--limit", "1", "--reason", "KeyError") == [first]
@@ -121,6 +122,7 @@ def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
     assert list_dead_letters(failed) == [third]
 
 
+@pytest.mark.slow
 def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
     first, second, third = list_dead_letters(failed)
     editor = failed.write("editor.sh", '#!/bin/sh\nsed -i "s/bad/mended/" "$1"\n')
@@ -140,6 +142,7 @@ def test_show_prints_plain_queue_names_for_people(failed: CommandLine) -> None:
     assert "queue:" not in shown
 
 
+@pytest.mark.slow
 def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) -> None:
     declined = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
     assert declined.returncode == 130
@@ -205,6 +208,7 @@ def note(price: str) -> None:
 
 
 @pytest.mark.rule("TR-70")
+@pytest.mark.slow
 def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", TOPIC_APP.format(bug=True))
     worker = jmsclient.start("run", "app:worker")
@@ -232,6 +236,7 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine
     assert list_dead_letters(jmsclient) == []
 
 
+@pytest.mark.slow
 def test_commands_find_the_triggers_own_error_destinations(jmsclient: CommandLine) -> None:
     """The stopped worker left one name in its history, and the settings give another."""
     own = APP.format(url=STORE, bug=True).replace("concurrency=2", 'error_destination="orders.failed"')

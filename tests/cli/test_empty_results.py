@@ -112,6 +112,7 @@ def test_exact_trigger_name_takes_precedence(name, expected):
     assert match_trigger(name, {"a", "queue:///a", "queue:///b", "and:queue:///a,queue:///b"}) == expected
 
 
+@pytest.mark.slow
 def test_suggested_command_repeats_the_flags_and_runs(jmsclient):
     url = "embedded:?store=shop.db"
     assert jmsclient("send", "orders", "tea", "--url", url).returncode == 0

@@ -79,6 +79,7 @@ def test_list_filters_by_namespace(parked: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("key", ["a\nb", "\x1b[31mred", "a\\nb", "tab\t", "ünïcödé"])
+@pytest.mark.slow
 def test_unprintable_id_is_accepted_in_its_escaped_form(jmsclient: CommandLine, key: str) -> None:
     park(jmsclient, "queue:///orders", key)
     shown = jmsclient("in-doubt", "list", *HISTORY).stdout.splitlines()[1].split()[1]
@@ -174,6 +175,7 @@ def test_decide_changes_nothing_if_any_id_is_unknown(parked: CommandLine) -> Non
     assert parked("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
+@pytest.mark.slow
 def test_running_worker_applies_decisions(jmsclient: CommandLine) -> None:
     park(jmsclient, "queue:///orders", "order-17")
     park(jmsclient, "queue:///orders", "order-18")

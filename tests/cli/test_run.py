@@ -163,6 +163,7 @@ def book(body: str) -> None:
 """
 
 
+@pytest.mark.slow
 def test_first_signal_reports_read_ahead_messages_and_second_discards_them(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", READ_AHEAD_APP)
     running = jmsclient.start("run", "app:worker")

@@ -16,6 +16,8 @@ from jmsclient_embedded.attach.remote import RemoteTransport
 from jmsclient_embedded.transport import EmbeddedTransport
 from tests.support.embedded.invariants import check
 
+pytestmark = pytest.mark.slow
+
 
 class AttachedHarness(Harness):
     def __init__(self, folder: Path) -> None:

@@ -42,6 +42,7 @@ class TestEmbedded(ConformanceSuite):
         return EmbeddedHarness()
 
 
+@pytest.mark.slow
 class TestEmbeddedWithStore(ConformanceSuite):
     @pytest.fixture(autouse=True)
     def _folder(self, tmp_path: Path) -> None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError
 from jmsclient.testing.conformance import ConformanceSuite, Harness
@@ -46,6 +48,7 @@ class TestReconnecting(ConformanceSuite):
         return ReconnectingHarness(DEFAULT_CAPABILITIES)
 
 
+@pytest.mark.slow
 class TestReconnectingWithReleaseAtSessionEnd(ConformanceSuite):
     def make_harness(self) -> Harness:
         return ReconnectingHarness(replace(DEFAULT_CAPABILITIES, delayed_release=True, close_returns_unsettled="at_session_end"))

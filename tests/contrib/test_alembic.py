@@ -22,7 +22,8 @@ from tests.support.history import events, mariadb, mysql_url, postgresql, postgr
 from tests.support.servers.mariadb import create_engine, new_database
 
 # pytest discards the filter that the import has added.
-pytestmark = pytest.mark.filterwarnings("ignore:Skipped unsupported reflection of expression-based index jmsclient_outbox_keys")
+REFLECTION = "ignore:Skipped unsupported reflection of expression-based index jmsclient_outbox_keys"
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings(REFLECTION)]
 
 RELEASED = {
     (1, "mysql"): "e3c7a0cc55553d1e",

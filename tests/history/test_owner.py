@@ -15,6 +15,8 @@ from jmsclient.history import owner
 from jmsclient.history.owner import is_dead, this_process
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = "from jmsclient.history.owner import this_process; print(this_process(), flush=True); input()"
 
 

@@ -207,6 +207,7 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(groups=GROUPS, lost=st.booleans())
+@pytest.mark.slow
 def test_every_store_matches_reference_state_machine(store: DocumentHistory, groups: list[list[Command]], lost: bool) -> None:
     cautious = isinstance(store, RedisHistory) and lost
     if isinstance(store, RedisHistory):

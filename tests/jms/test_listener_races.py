@@ -23,13 +23,14 @@ from tests.support.jms import fill
 from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Put = Callable[..., list[str]]
 DELIVER_ALL_QUEUE = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 
 @pytest.mark.rule("RA-20")
 @pytest.mark.parametrize("together", [True, False], ids=["in parallel", "one after the other"])
-@pytest.mark.slow
 def test_stop_then_close_does_not_hang(url: str, together: bool) -> None:
     """No message is delivered after the stop, and the counters account for every fetched message."""
     with connect(url) as connection:

@@ -102,6 +102,7 @@ class Application:
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.slow
 def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
@@ -150,6 +151,7 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
 
 @pytest.mark.parametrize("moment", ["receive", "send", "commit", "rollback", "recover", "acknowledge", "close"])
 @pytest.mark.timeout(60)
+@pytest.mark.slow
 def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> None:
     """Cut the connection during the call, 40 times, and check each time that the session still works."""
     seed = random.randrange(1 << 32)

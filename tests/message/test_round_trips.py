@@ -134,6 +134,7 @@ TYPES = st.recursive(
 
 @settings(max_examples=200, deadline=None, suppress_health_check=list(HealthCheck))
 @given(TYPES, st.data())
+@pytest.mark.slow
 def test_body_of_generated_type_arrives_equal(generated, data):
     hint, values = generated
     body = Box(data.draw(values))

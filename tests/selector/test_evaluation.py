@@ -216,6 +216,7 @@ def test_selector_exposes_identifiers_and_repr() -> None:
     assert repr(compile_selector("a = 1")) == "<Selector 'a = 1'>"
 
 
+@pytest.mark.slow
 def test_parser_is_imported_lazily() -> None:
     program = (
         "import sys; from jmsclient.selector import compile_selector; compile_selector(None); compile_selector(' ');"

@@ -17,6 +17,7 @@ def stderr_of(program: str, **environment: str) -> str:
     return subprocess.run(command, env=os.environ | environment, capture_output=True, text=True, timeout=100, check=True).stderr
 
 
+@pytest.mark.slow
 def test_import_warns_once_and_names_the_remedy() -> None:
     if FREE_THREADED:
         stderr = stderr_of("import jmsclient, jmsclient.aio", PYTHON_GIL="0")
@@ -27,6 +28,7 @@ def test_import_warns_once_and_names_the_remedy() -> None:
     assert stderr.count("RuntimeWarning") == 1
 
 
+@pytest.mark.slow
 def test_enabling_the_gil_silences_the_warning() -> None:
     assert stderr_of("import jmsclient", PYTHON_GIL="1") == ""
 

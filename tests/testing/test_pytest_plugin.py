@@ -11,6 +11,7 @@ from tests.support.pytest_runner import run_pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 def test_plugin_provides_the_jms_fixture(tmp_path: Path) -> None:
     text = """
 def test_it(jms):
@@ -21,6 +22,7 @@ def test_it(jms):
     assert "1 passed" in run_pytest(tmp_path)
 
 
+@pytest.mark.slow
 def test_library_is_not_imported_unless_the_fixture_is_used(tmp_path: Path) -> None:
     text = "import sys\ndef test_it():\n    assert not [name for name in sys.modules if name.split('.')[0] == 'jmsclient']\n"
     (tmp_path / "test_one.py").write_text(text, encoding="utf-8")

@@ -139,6 +139,7 @@ def test_failed_worker_start_restores_the_url() -> None:
     assert worker.url == "amqp://real"
 
 
+@pytest.mark.slow
 def test_testing_package_does_not_import_pytest() -> None:
     code = "import sys, jmsclient.testing; sys.exit('pytest' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=100).returncode == 0

@@ -47,6 +47,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("listener", EXIT_CODES, False),
     ],
 )
+@pytest.mark.slow
 def test_forked_child_exits_on_return_from_application_code(
     folder: Path, scenario: str, codes: dict[str, int], sends: bool
 ) -> None:

@@ -254,6 +254,7 @@ def running_clock(clock: ManualClock) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
+@pytest.mark.slow
 def test_message_runs_once_or_is_in_doubt_despite_random_faults(
     clock: ManualClock, with_manual_clock: WithManualClock, seed: int
 ) -> None:

@@ -85,6 +85,7 @@ def _no_secret_in_any_record(caplog: pytest.LogCaptureFixture) -> None:
 
 @pytest.mark.parametrize("seed", range(25))
 @pytest.mark.parametrize("how", [cut, flipped, stuffed, oversized, undersized, confused])
+@pytest.mark.slow
 def test_corrupt_handshake_raises_within_timeout(
     how: Callable[[random.Random], bytes], seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -113,6 +114,7 @@ def send_in_two_parts(data: bytes, at: int) -> Callable[[socket.socket], None]:
 
 
 @pytest.mark.parametrize("at", range(1, len(PARTS[0]) + len(PARTS[1]), 3))
+@pytest.mark.slow
 def test_fragmented_handshake_is_parsed(at: int) -> None:
     """The handshake is parsed at any split. The connection fails only because the peer sends nothing after its open frame."""
     with server(send_in_two_parts(HANDSHAKE, at)) as port:

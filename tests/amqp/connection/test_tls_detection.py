@@ -53,6 +53,7 @@ def test_tls_mismatch_on_silent_port_is_detected_before_timeout(scheme: str, und
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "amqps"])
+@pytest.mark.slow
 def test_port_that_ignores_tls_and_amqp_times_out(scheme: str) -> None:
     with selective_server(b"HELO", b"") as port, pytest.raises(RequestTimeoutError, match=r"127\.0\.0\.1"):
         jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=2.5)

@@ -275,6 +275,7 @@ def fuzz(seed: int, count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
 def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
     fuzz(seed, tries(2000))
 

@@ -172,6 +172,7 @@ JSON = st.recursive(
 @example({"tuple": 1})
 @example(["SendError", [1, 2, 3, 4, 5, 6]])
 @given(JSON)
+@pytest.mark.slow
 def test_arbitrary_json_decodes_or_raises_protocol_error(data: Any) -> None:
     for read in (from_json, error_from_json):
         with contextlib.suppress(ProtocolError):

@@ -139,6 +139,7 @@ PAUSE_SETTINGS = (True, False, None)
 @pytest.mark.parametrize("destination", PAUSE_SETTINGS)
 @pytest.mark.parametrize("template", PAUSE_SETTINGS)
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
+@pytest.mark.slow
 def test_startup_pause_setting_of_the_broker_overrides_the_destination_and_then_the_template(
     tmp_path: Path, connect: Connect, server: bool | None, destination: bool | None, template: bool | None, which: PauseKind
 ) -> None:

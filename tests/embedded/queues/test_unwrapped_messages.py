@@ -106,6 +106,7 @@ class QueueDriver:
 
 @settings(max_examples=tries(300))
 @given(st.data())
+@pytest.mark.slow
 def test_all_message_representations_behave_identically(data: st.DataObject) -> None:
     drivers = [QueueDriver("texts"), QueueDriver("bare"), QueueDriver("entries"), QueueDriver("deliveries")]
     for _ in range(data.draw(st.integers(1, 25))):

@@ -252,6 +252,7 @@ def test_confirmed_send_survives_sigkill(connect: Connect, url: str) -> None:
 
 
 @pytest.mark.rule("IF-13")
+@pytest.mark.slow
 def test_hand_over_before_sigkill_counts_towards_redelivery_limit(connect: Connect, url: str, file: Path) -> None:
     limit = 'transport.administration().create_queue("q", redelivery_limit=0)'
     run_and_kill(url, f'{limit}\nsend("a", "b", "c", "d"){_TAKE_FOUR_SEE_ONE}')

@@ -337,6 +337,7 @@ os.kill(os.getpid(), 9)
 
 
 @pytest.mark.rule("IF-11")
+@pytest.mark.slow
 def test_send_many_and_delivery_counts_survive_sigkill(connect: Connect, url: str) -> None:
     done = run_python("-c", _PROGRAM, url)
     assert done.returncode == -signal.SIGKILL, done.stderr

@@ -127,6 +127,7 @@ def send_orders(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], 
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("settings", [{}, {"batch": 3}, {"micro_batch": 3}, {"concurrency": 1}, {"prefetch": 9}], ids=str)
 @pytest.mark.parametrize("seed", range(tries(3)))
+@pytest.mark.slow
 def test_key_order_is_kept_despite_random_failures(
     url: str,
     send_orders: Callable[[list[str]], None],

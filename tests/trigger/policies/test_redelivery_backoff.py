@@ -87,6 +87,7 @@ def advance_to_next_call(handler: FailingHandler, clock: ManualClock, wait: floa
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
+@pytest.mark.slow
 def test_redelivery_delay_doubles_from_the_second_failure_on(
     url: str, send_texts: Callable[..., None], with_manual_clock: WithManualClock, clock: ManualClock, settings: dict[str, Any]
 ) -> None:

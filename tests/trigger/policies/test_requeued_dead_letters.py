@@ -98,6 +98,7 @@ def test_dead_letter_requeued_during_outage_runs_after_recovery(
 @pytest.mark.parametrize("policy", ["in_doubt", "run"])
 @pytest.mark.parametrize("known", [True, False], ids=["the entry is there", "the entry has expired"])
 @pytest.mark.parametrize("named_run", [{FAILED_RUN: "failed"}, {}], ids=["with a token", "of an older version"])
+@pytest.mark.slow
 def test_message_dead_lettered_again_during_outage_can_be_requeued(
     switchable: Any, events: list[Event], *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
