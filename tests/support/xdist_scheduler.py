@@ -1,5 +1,6 @@
 """Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker, and those
-that make their process scan the whole source: the checks of the source, and the Hypothesis tests.
+that make their process scan the whole source: the checks of the source, and the Hypothesis tests. So do the quick tests of the
+command line, which share their fork servers, and the examples, which would otherwise come last and keep the other workers waiting.
 
 Most brokers are slow to start, and this way each normally starts only once. Redis and PostgreSQL start within a second, so each
 worker has its own.
@@ -61,12 +62,16 @@ class BrokerGroupScheduling(LoadFileScheduling):
         return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
 
     def _kind(self, text: str, path: str) -> str | None:
-        """Return what a file's tests share with other files: "broker", "source", "hypothesis" or nothing."""
+        """Return "broker", the name of another group of files, or None if the file is a group of its own."""
         needs_a_broker = "@on_all_brokers" in text or (  # see tests/support/aio.py
             "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
         )
         if self._group_by_broker and needs_a_broker:
             return "broker"
+        if self._group_by_broker and path.startswith("tests/examples/"):
+            return "examples"
+        if not self._group_by_broker and path.startswith("tests/cli/"):
+            return "command line"
         if "tests.support.source" in text:
             return "source"
         return "hypothesis" if "from hypothesis" in text else None

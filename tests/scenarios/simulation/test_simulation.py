@@ -21,7 +21,7 @@ from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.settings import COMMON, EXEMPT, FEATURES
 
 ROOT = Path(__file__).parents[3]
-SCHEDULES, SCHEDULES_PER_TEST = 3000, 1000
+SCHEDULES, SCHEDULES_PER_TEST = 3000, 500
 
 
 def simulate(*arguments: object, **environment: str) -> subprocess.CompletedProcess[str]:
