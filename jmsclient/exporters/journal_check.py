@@ -142,7 +142,7 @@ class JournalCheck:
         state = ids.setdefault((str(trigger), str(id_)), _IdState())
         match name:
             case "claimed":
-                state.claim_line = line
+                self._on_claimed(state, line)
             case "new" if line.get("claimed"):
                 self._on_new(state, timestamp, line)
             case "completed" if line.get("recorded"):
@@ -156,17 +156,25 @@ class JournalCheck:
             case "acknowledged":
                 self._on_acknowledged(state, line)
 
+    def _on_claimed(self, state: _IdState, line: Line) -> None:
+        """Forget an earlier completion if the id was forgotten or its dead letter was requeued, so that it may run again.
+
+        A dead letter that is handed directly to its trigger, such as a topic's, is parked first.
+        """
+        was_dead_lettered = state.completion_line is not None and state.completion_line.get("outcome") == "dead_lettered"
+        if line.get("over") in ("forgotten", "dead_lettered") or (was_dead_lettered and line.get("over") == "in_doubt"):
+            state.completion_line = None
+        state.claim_line = line
+
     def _on_new(self, state: _IdState, timestamp: float, line: Line) -> None:
         """Record the start of a handler run, and add a finding if the id has run before.
 
-        Two kinds of repetition are legitimate. An unfinished run may be repeated if the new claim replaced a history entry
-        (`retrying`, an abandoned `processing` or a decided `in_doubt`). A completed run may be repeated only if the replaced entry
-        was `forgotten` or `dead_lettered`.
+        An unfinished run may be repeated if the new claim replaced a history entry (`retrying`, an abandoned `processing` or a
+        decided `in_doubt`).
         """
         claim, state.claim_line = state.claim_line, None
         took_over = claim is not None and claim.get("over") is not None
-        rerun_intended = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")
-        earlier_line = (None if rerun_intended else state.completion_line) or (None if took_over else state.start_line)
+        earlier_line = state.completion_line or (None if took_over else state.start_line)
         if earlier_line is not None and timestamp - earlier_line["time"] < self._history_ttl:
             circumstance = (
                 "after it was completed" if state.completion_line is not None else "although a first run has no known end"

@@ -84,6 +84,11 @@ CLEAN = {
         journal_lines(*FAILED),
         journal_lines(("claimed", {"over": "dead_lettered"}), *DONE[1:], start=2000.0),
     ],
+    "dead-lettered and handed directly to its trigger": [journal_lines(*FAILED), journal_lines(DECIDED, *DONE[1:], start=2000.0)],
+    "put back, and killed before the handler": [
+        journal_lines(*FAILED, ("claimed", {"over": "dead_lettered"})),
+        journal_lines(ABANDONED, *DONE[1:], run="b", start=2000.0),
+    ],
     "an in doubt message that is acknowledged as the policy says": [journal_lines("in_doubt", "acknowledged")],
     "never claimed": [journal_lines(("new", {"claimed": False}), ("completed", {"recorded": False}), "acknowledged")] * 2,
     "the history was away": [
@@ -132,6 +137,11 @@ VIOLATIONS = {
     ),
     "taken over although completed": (
         [journal_lines(*DONE), journal_lines(ABANDONED, *DONE[1:], start=2000.0)],
+        RUN_TWICE,
+        "after it was completed",
+    ),
+    "decided although completed": (
+        [journal_lines(*DONE), journal_lines(DECIDED, *DONE[1:], start=2000.0)],
         RUN_TWICE,
         "after it was completed",
     ),
