@@ -63,7 +63,7 @@ ROWS: dict[str, tuple[str, dict[Any, str]]] = {
     "counts_down": ("the broker sends the remaining time to live", _YES),
     "releases_unheard": (
         "a message to a topic without subscribers",
-        {True: "is not confirmed", False: "is confirmed and discarded"},
+        {True: "is discarded unconfirmed; the send succeeds", False: "is confirmed and discarded"},
     ),
 }
 """What is told of each finding: the words for its answers."""

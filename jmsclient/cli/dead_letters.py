@@ -362,7 +362,7 @@ def drop(
 def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
     """Return the filter. Raises ConfigurationError unless the user gave either a filter or `--all`."""
     if everything == (letter_filter != DeadLetterFilter()):
-        raise ConfigurationError("select messages by ID or by a filter such as --from, --service or --reason, or give --all")
+        raise ConfigurationError("select messages by ID or by a filter such as --from, --service or --reason, or give --all alone")
     return letter_filter
 
 
