@@ -106,8 +106,8 @@ def list_dead_letters(
         found = _search(connection, queues, DeadLetterFilter(**criteria), limit)
         rows = [_summary(message) | {"queue": source.address} for source, message in found]
         if not rows and queue is None and len(queues.queues) == 1:
-            advice = "name it with --queue, or give the worker's --history and --namespace"
-            echo(f"only {queues} was searched; if a trigger sets error_destination, {advice}", err=True)
+            advice = f"check that {namespace!r} is its namespace" if history else "give the worker's --history and --namespace"
+            echo(f"only {queues} was searched; if a trigger sets error_destination, name it with --queue, or {advice}", err=True)
         elif not rows and queue is not None and is_missing_queue(connection, queues.queues[0]):
             echo(f"{queues} was not found; see: {suggest('destinations list', 'url')}", err=True)
     if form == "json":

@@ -76,6 +76,7 @@ def test_commands_use_the_namespace_setting_and_short_trigger_names(cli, monkeyp
         ("browse odrers", "odrers was not found"),
         ("destinations stuck odrers", "odrers"),
         ("dead-letters list", "name it with --queue"),
+        ("dead-letters list --history sqlite:history.db --namespace shop", "check that 'shop' is its namespace"),
         ("dead-letters list --queue fialed", "fialed was not found"),
         ("dead-letters list --queue failed --limit 1", "stopped at message 1"),
         ("dead-letters retry --queue failed --all --assume-ours --namespace shop", "has entries only in press"),
