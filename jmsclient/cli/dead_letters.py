@@ -252,6 +252,7 @@ class _Service(ExitStack):
         self._url = None if not url or url.startswith("memory:") else url
         self._namespace = namespace
         self._assume_ours = assume_ours
+        self._requested = name
         self._name = name if name and namespace == UNNAMED else namespace
         self._owner = DeadLetterOwner([self._name], lambda: [self._store] if self._url else [])
         self.left: Counter[str | None] = Counter()
@@ -269,8 +270,8 @@ class _Service(ExitStack):
 
     @property
     def is_unsure(self) -> bool:
-        """Whether a message was left although it may be the user's, because it or the command names no service."""
-        return None in self.left or (bool(self.left) and self._name == UNNAMED)
+        """Whether a message was left although it may be the user's: it or the command names no service, or `--service` does."""
+        return None in self.left or self._requested in self.left or (bool(self.left) and self._name == UNNAMED)
 
     def takes(self, message: Message) -> bool:
         """Return whether the command may retry or drop a message. Count the message otherwise."""

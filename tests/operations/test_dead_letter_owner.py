@@ -89,7 +89,8 @@ def test_commands_show_and_filter_by_service_and_subscription(services):
         assert (row["service"], row["subscription"]) == ("billing", "billing")
     assert "billing" not in services.run(f"dead-letters show {services.id} {SHIPPING}")[1]
     assert services.run("dead-letters drop --all --yes")[0] == 1
-    services.run(f"dead-letters drop --service billing --yes {SHIPPING}")
+    assert services.run(f"dead-letters drop --service billing --yes {SHIPPING}")[0] == 1
+    assert services.run(f"dead-letters retry --service billing {SHIPPING}")[0] == 1
     assert services.run(f"dead-letters retry --service billing --history {HISTORY}")[0] == 1
     assert services.remaining() == ["billing", "shipping"]
     assert services.run("dead-letters drop --service billing --yes")[0] == 0
