@@ -48,17 +48,18 @@ def test_stop_abandons_hung_inline_handler_after_grace_period(
     backend: ScriptedBackend,
 ) -> None:
     history = open_history("memory:")
-    proceed, ended = threading.Event(), threading.Event()
+    started, proceed, ended = threading.Event(), threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, prefetch=5)
     def book(body: str) -> None:
+        started.set()
         assert proceed.wait(60)
         ended.set()
 
     worker.start()
     backend.deliver(Q, ["1", "2", "3"])
-    wait_until(lambda: len(backend.unsettled(Q)) == 3)
+    wait_until(lambda: started.is_set() and len(backend.unsettled(Q)) == 3)
     pipeline = worker.triggers[Q].pipeline
     started_at = time.monotonic()
     report = worker.stop(0.3)
