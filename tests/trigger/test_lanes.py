@@ -60,7 +60,7 @@ def test_lanes_suspended_by_exhausted_retries_share_one_event_and_one_monitor(
             clock.advance(10.0)
             wait_until(lambda number=number: len(monitor_calls) == number)
         wait_until(lambda: ran == ["1"])
-        assert trigger.state == "enabled"
+        wait_until(lambda: trigger.state == "enabled")  # each lane resumes on its own thread
     assert len(monitor_calls) == 3
     assert state_changes(events, "suspended", "resumed") == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
@@ -114,7 +114,7 @@ def test_history_outage_is_reported_once_for_all_lanes(
         clock.advance(1.0)
         wait_until(lambda: trigger.counters["completed"] == LANES)
         wait_until(lambda: not any(lane.pipeline._parts.outage.deadlines() for lane in trigger._lanes))
-        assert trigger.state == "enabled"
+        wait_until(lambda: trigger.state == "enabled")  # each lane resumes on its own thread
     assert [event.name for event in events if event.name in names] == list(names)
 
 
