@@ -224,9 +224,11 @@ def die_with_parent() -> list[str]:
 
 
 def free_port() -> int:
-    """Return a free port that the system does not hand out itself, because it may take seconds until a server listens on it."""
+    """Return a free port that neither the system nor another test process hands out, because a server takes seconds to listen."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     while True:
-        port = secrets.choice(_PORTS)
+        port = secrets.choice(_PORTS[worker::workers])
         if port not in _chosen_ports:
             _chosen_ports.add(port)
             with suppress(OSError), socket.create_server(("127.0.0.1", port)):

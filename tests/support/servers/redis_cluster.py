@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.support.environment import free_port
 from tests.support.servers.redis import RedisServer, retry_until
 
 
@@ -16,8 +17,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServ
     folder = tmp_path_factory.mktemp("cluster")
     with ExitStack() as running:
         nodes = []
-        for number in range(3):
-            node = RedisServer(folder, "--cluster-enabled", "yes", "--cluster-config-file", f"nodes-{number}.conf")
+        bus_ports = [free_port() for _ in range(3)]  # the default, a node's port plus 10,000, may be in use
+        for bus_port in bus_ports:
+            node = RedisServer(folder, "--cluster-enabled", "yes", "--cluster-port", str(bus_port))
             running.callback(node.stop)
             nodes.append(node)
         for number, node in enumerate(nodes):
@@ -25,7 +27,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServ
             node.execute("CLUSTER", "ADDSLOTSRANGE", first, last)
             node.execute("CLUSTER", "SET-CONFIG-EPOCH", number + 1)
         for node in nodes[1:]:
-            node.execute("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
+            node.execute("CLUSTER", "MEET", "127.0.0.1", nodes[0].port, bus_ports[0])
         for node in nodes:
             retry_until(
                 lambda node=node: (
