@@ -39,9 +39,11 @@ from tests.support.rule_option import pytest_addoption, pytest_collection_modify
 with contextlib.suppress(ImportError):
     from tests.support.xdist_scheduler import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
 
-# A background job of a shell ignores SIGINT. The programs that tests start and interrupt would inherit that.
+# A background job of a shell ignores SIGINT, and `nohup` ignores SIGHUP. The programs that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)  # a program does not inherit a handler
 
 # Workers in tests must not connect to a broker or history that is configured in the developer's environment.
 for variable in (*VARIABLES.values(), CONFIG_VARIABLE):
