@@ -206,6 +206,7 @@ class Peer:
                 connection, _ = self._server.accept()
             except OSError:
                 return
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or a second frame waits 40 ms for an ACK
             thread = threading.Thread(target=self._serve, args=(connection,), name="peer", daemon=True)
             self._threads.append(thread)
             thread.start()

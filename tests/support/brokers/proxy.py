@@ -100,6 +100,7 @@ class Proxy:
 
     def _forward(self, source: socket.socket, target: socket.socket, direction: Direction) -> None:
         with contextlib.suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(_BLOCK):
                 rate = self._bytes_per_second
                 if rate is not None and direction == "from the broker":
