@@ -5,6 +5,7 @@ These tests mostly wait, so each runs on all routes to the database at once.
 
 import itertools
 import shutil
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -37,6 +38,19 @@ def succeeds(call):
     return True
 
 
+def dispose_at_exit(engine, stack):
+    """Also close the connections that return later. A handler's monitor may still hold one, which `dispose` would leave open."""
+    disposed = threading.Event()
+
+    @sqlalchemy.event.listens_for(engine, "checkin")
+    def close_late_connection(_connection, entry):
+        if disposed.is_set():
+            entry.invalidate()
+
+    stack.callback(engine.dispose)
+    stack.callback(disposed.set)
+
+
 class Route:
     """A history behind a firewall."""
 
@@ -55,7 +69,7 @@ class Route:
                 **pool,
                 connect_args={"prepare_threshold": None},
             )
-            stack.callback(engine.dispose)
+            dispose_at_exit(engine, stack)
             history = SqlHistory(engine, **options)
         self.history = stack.enter_context(history)
         self.lock = f"SELECT pg_try_advisory_xact_lock({uuid4().int >> 70})"
@@ -157,10 +171,15 @@ def test_commits_do_not_pile_up_behind_a_missing_standby():
 
 @on_every_route
 def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
+    def error_of_dropped_commit():
+        """Return None if the claim timed out before its COMMIT, as it may on the server that all routes share."""
+        with pytest.raises(HistoryUnavailableError) as raised:
+            route.history.claim("orders", "1")
+        return None if route.firewall.drop_at else raised.value
+
     wait_until(route.responds)
     route.firewall.drop_at = b"COMMIT\0"
-    with pytest.raises(HistoryUnavailableError, match="did not respond"):
-        route.history.claim("orders", "1")
+    assert "did not respond" in str(wait_until(error_of_dropped_commit))
     wait_until(lambda: succeeds(route.claim))
 
 
