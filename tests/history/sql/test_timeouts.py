@@ -173,7 +173,7 @@ def test_commits_do_not_pile_up_behind_a_missing_standby():
 def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
     def error_of_dropped_commit():
         """Return None if the claim timed out before its COMMIT, as it may on the server that all routes share."""
-        with pytest.raises(HistoryUnavailableError) as raised:
+        with pytest.raises(HistoryUnavailableError, match=r"did not respond|statement timeout") as raised:
             route.history.claim("orders", "1")
         return None if route.firewall.drop_at else raised.value
 
