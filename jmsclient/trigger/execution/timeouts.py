@@ -169,7 +169,8 @@ class HandlerTimeout:
         except Exception as error:
             if not timeout_scope.expired():
                 raise
-            traceback = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
+            # The cancellation's traceback shows where the handler waited. Python 3.11.2 does not set it as the cause.
+            traceback = (error.__cause__ or error.__context__ or error).__traceback__
             if has_running_thread or thread_jobs.are_running():
                 text = f"{self._timeout_text}, and a blocking call that it started may still take effect"
                 abandoned = HandlerAbandonedError(text).with_traceback(traceback)
