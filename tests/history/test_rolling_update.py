@@ -77,7 +77,8 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Path]]:
     """Return the import path of each version."""
     folder = tmp_path_factory.mktemp("older")
     with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(folder)
     return {"older": [folder], "this": [ROOT, ROOT / "backends"]}
 
 

@@ -12,7 +12,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import tarfile
 import tempfile
 import threading
 import time
@@ -76,12 +75,7 @@ def unpacked(file: Path, name: str, strip: int = 1) -> Path:
     target = cache() / name
     if not target.exists():
         part = Path(tempfile.mkdtemp(dir=cache()))
-        with tarfile.open(file) as tar:
-            for member in tar:
-                path = Path(member.name)
-                if len(path.parts) > strip:
-                    member.name = str(Path(*path.parts[strip:]))
-                    tar.extract(member, part, filter="data")
+        subprocess.run([need("tar"), "-xf", file, "-C", part, f"--strip-components={strip}", "--no-same-owner"], check=True)
         try:
             part.rename(target)
         except OSError:  # another process unpacked the archive first
