@@ -4,8 +4,10 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DELETE_ON_ERROR:
 
+# The system's Python 3.11, if it can make a virtual environment. It is optimised, unlike pyenv's default build.
+SYSTEM_PYTHON = $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null)
 # The first working interpreter of version 3.11 or later. Override it with `make setup PYTHON=/path/to/python`.
-PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python3.14; do \
+PYTHON ?= $(shell for python in $(SYSTEM_PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
 	if $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$python; break; fi; done)
 VENV := .venv
 BIN := $(VENV)/bin
