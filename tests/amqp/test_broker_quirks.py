@@ -76,8 +76,9 @@ def test_rejected_message_follows_broker_reject_capability(
     if dead is not None:
         receiver, sink = client.receive(destination=Queue(dead))
         while name not in sink.bodies:
+            expected = len(sink.arrivals) + 1
             receiver.request(1)
-            wait_for(sink, len(sink.arrivals) + 1)
+            wait_for(sink, expected)
         receiver.settle(sink.arrivals, ACCEPT)
 
 
