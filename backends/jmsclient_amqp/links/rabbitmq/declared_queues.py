@@ -20,6 +20,7 @@ from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.openings import QueueUnavailableError
 from jmsclient.transport.replies import is_reply_queue
 from jmsclient.transport.subscriptions import definition_changed
 from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
@@ -235,14 +236,18 @@ class DeclaredQueues:
         return f"create it with: rabbitmqadmin declare queue name={name} durable=true arguments='{arguments}'"
 
     def _warn_of_drops(self, name: str, queue: Mapping[str, Any]) -> None:
-        if not _may_drop(queue) or name in self._warned_queues:
+        if not _may_drop(queue):
             return
-        self._warned_queues.add(name)
         text = (
             f"queue {name!r} was created without a dead letter exchange: "
             "unless a policy sets one, RabbitMQ drops messages that are rejected or exceed the delivery limit (20 by default)"
         )
-        emit("amqp", "drops_dead_letters", text, level=logging.WARNING, destination=Queue(name).address)
+        self._warn_once(name, text)
+
+    def _warn_once(self, name: str, text: str) -> None:
+        if name not in self._warned_queues:
+            self._warned_queues.add(name)
+            emit("amqp", "drops_dead_letters", text, level=logging.WARNING, destination=Queue(name).address)
 
     # -- subscriptions ----------------------------------------------------------------------------------------------
 
@@ -257,7 +262,17 @@ class DeclaredQueues:
             queue = self._wait_for_leader(self._ensure_subscription_queue(name, spec, deadline), deadline)
         if not self._bindings.find(binding := Binding(TOPIC_EXCHANGE, topic, name), deadline):
             self._bindings.add(binding, deadline)
+        if queue.get("arguments", {}).get("x-dead-letter-routing-key") == DEAD_LETTER_QUEUE:
+            self._ensure_dead_letter_queue(name, deadline)
         return queue
+
+    def _ensure_dead_letter_queue(self, name: str, deadline: float | None) -> None:
+        """Declare `DLQ` for the subscription queue `name`. A refusal only warns, because a subscriber needs no right to `DLQ`."""
+        try:
+            if self.get_queue(DEAD_LETTER_QUEUE, deadline) is None:
+                self._ensure_queue(DEAD_LETTER_QUEUE, deadline)
+        except (ConfigurationError, IllegalStateError, QueueUnavailableError) as error:
+            self._warn_once(name, f"RabbitMQ may drop or hold back the dead letters of queue {name!r}: {error}")
 
     def _ensure_subscription_queue(self, name: str, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
         """Return the queue of a named subscription, and declare it if it is missing.
