@@ -4,9 +4,9 @@ import secrets
 
 import pytest
 
-from jmsclient import AcknowledgeMode, InvalidDestinationError, connect
+from jmsclient import AcknowledgeMode, InvalidDestinationError, ResourceAllocationError, connect
 from jmsclient.transport.contract import Outcome, Verb
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 TOPIC = "topic:///orders"
@@ -49,3 +49,23 @@ def test_subscriber_that_may_not_declare_the_dead_letter_queue_warns_once(rabbit
         with pytest.raises(InvalidDestinationError, match="there is no queue"):
             connection.administration.statistics("DLQ")
     assert caplog.text.count("rabbitmqadmin declare queue name=DLQ") == 1
+
+
+def test_subscriber_that_starts_during_an_alarm_declares_the_dead_letter_queue_afterwards(rabbitmq42):
+    with connect(empty_host(rabbitmq42)) as connection:
+        connection.create_session().create_shared_durable_consumer(TOPIC, "billing").close()
+        connection.administration.delete_destination("DLQ")
+
+        def error_of_lookup():
+            try:
+                connection.administration.statistics("DLQ")
+            except (InvalidDestinationError, ResourceAllocationError) as error:
+                return error
+
+        rabbitmq42.evaluate("rabbit_alarm:set_alarm({{resource_limit,memory,node()},[]}).")
+        try:
+            wait_until(lambda: isinstance(error_of_lookup(), ResourceAllocationError))
+            connection.create_session().create_shared_durable_consumer(TOPIC, "billing")
+        finally:
+            rabbitmq42.evaluate("rabbit_alarm:clear_alarm({resource_limit,memory,node()}).")
+        wait_until(lambda: error_of_lookup() is None)

@@ -157,6 +157,8 @@ class DeclaredQueues:
             raise IllegalStateError(f"queue {name!r} is subscribed to another topic than {display_name(destination)}")
         if queue.get("type") == "stream" and assumed.type is None and destination.offset is None:
             raise IllegalStateError(f"queue {name!r} is a stream, so released messages are skipped; give it an offset")
+        if isinstance(destination, Topic):
+            self._ensure_dead_letter_queue(name, queue, None)
 
     # -- queues -----------------------------------------------------------------------------------------------------
 
@@ -262,12 +264,13 @@ class DeclaredQueues:
             queue = self._wait_for_leader(self._ensure_subscription_queue(name, spec, deadline), deadline)
         if not self._bindings.find(binding := Binding(TOPIC_EXCHANGE, topic, name), deadline):
             self._bindings.add(binding, deadline)
-        if queue.get("arguments", {}).get("x-dead-letter-routing-key") == DEAD_LETTER_QUEUE:
-            self._ensure_dead_letter_queue(name, deadline)
+        self._ensure_dead_letter_queue(name, queue, deadline)
         return queue
 
-    def _ensure_dead_letter_queue(self, name: str, deadline: float | None) -> None:
+    def _ensure_dead_letter_queue(self, name: str, queue: Mapping[str, Any], deadline: float | None) -> None:
         """Declare `DLQ` for the subscription queue `name`. A refusal only warns, because a subscriber needs no right to `DLQ`."""
+        if queue.get("arguments", {}).get("x-dead-letter-routing-key") != DEAD_LETTER_QUEUE:
+            return
         try:
             if self.get_queue(DEAD_LETTER_QUEUE, deadline) is None:
                 self._ensure_queue(DEAD_LETTER_QUEUE, deadline)
