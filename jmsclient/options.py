@@ -162,7 +162,7 @@ InDoubtPolicy = Literal["park", "dead_letter", "acknowledge", "redeliver", "run"
 InProgressPolicy = Literal["redeliver", "in_doubt"]
 HistoryUnavailablePolicy = Literal["suspend", "resolver", "in_doubt", "run"]
 OnRetryFailure = Literal["throw", "suspend"]
-NonPersistentPolicy = Literal["check", "bypass"]
+NonPersistentPolicy = Literal["check", "read_ahead", "bypass"]
 AbandonedPolicy = Literal["ask", "retry"]
 OnMaxDeliveries = Literal["dead_letter", "acknowledge"]
 

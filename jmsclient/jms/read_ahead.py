@@ -5,15 +5,16 @@ Rules RA-1, RA-3, RA-4, RA-26, IF-16.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from jmsclient.destination import ReadAheadAllowed
+from jmsclient.destination import Destination, ReadAheadAllowed
 from jmsclient.options import AcknowledgeMode, DefaultReadAhead
 
 if TYPE_CHECKING:
     from jmsclient.prefetch.intake import Intake
+    from jmsclient.transport.contract import QueueReadAhead, Transport
 
 
 class ReadAheadStatus(IntEnum):
@@ -34,12 +35,14 @@ class ReadAheadStatus(IntEnum):
 class ReadAheadDecision:
     """A read ahead status with its reason.
 
-    `decided_by` is "destination", "provider", "session", "acknowledge mode", "consumer" or "transport".
+    `decided_by` is "destination", "provider", "session", "acknowledge mode", "consumer", "transport" or "history".
     """
 
     status: ReadAheadStatus
     decided_by: str
     reason: str
+    needs_opt_in: bool = False
+    """Whether a flag requests read ahead, and only a setting that `reason` names is missing."""
 
     @property
     def used(self) -> bool:
@@ -50,6 +53,13 @@ class ReadAheadDecision:
 _READ_AHEAD_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
 
+def ask_queue(transport: Transport, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
+    """Return the queue's DEFREADA if the backend can ask for it and it may affect the decision."""
+    if not transport.capabilities.read_ahead_inquiry or destination.read_ahead_allowed is ReadAheadAllowed.NO:
+        return None
+    return transport.queue_read_ahead(destination, deadline)
+
+
 def decide(
     allowed: ReadAheadAllowed,
     default: DefaultReadAhead,
@@ -58,6 +68,7 @@ def decide(
     read_ahead_messages: int,
     prefetch: int | None,
     capable: bool,
+    queue: QueueReadAhead | None = None,
 ) -> ReadAheadDecision:
     """Decide whether a consumer reads ahead (RA-1, RA-3).
 
@@ -68,9 +79,44 @@ def decide(
         read_ahead_messages: The size of the read ahead buffer.
         prefetch: The prefetch that the application specified, if any.
         capable: Whether the transport can settle messages on arrival.
+        queue: The result of `ask_queue`. If there is one, `default` is the client's `default_read_ahead`.
     """
-    requested = _decide_from_settings(allowed, default)
-    return requested if not requested.used else _find_inhibitor(mode, read_ahead_messages, prefetch, capable) or requested
+    requested = _decide_from_settings(allowed, default) if queue is None else _decide_with_queue(allowed, default, queue)
+    if not requested.used and not requested.needs_opt_in:
+        return requested
+    return _find_inhibitor(mode, read_ahead_messages, prefetch, capable) or requested
+
+
+def _decide_with_queue(allowed: ReadAheadAllowed, assumed: DefaultReadAhead, queue: QueueReadAhead) -> ReadAheadDecision:
+    """Combine the destination's flag, the queue's DEFREADA, and the default that the client assumes (RA-1.3)."""
+    if queue.value is DefaultReadAhead.DISABLED or allowed is ReadAheadAllowed.NO:
+        return _decide_from_settings(allowed, queue.value)
+    is_unknown = queue.value is DefaultReadAhead.UNKNOWN
+    fact = f"the queue's DEFREADA is {'unknown, because the broker did not report it' if is_unknown else queue.value.name}"
+    if assumed is DefaultReadAhead.DISABLED:
+        return _decision(ReadAheadStatus.DISABLED, "provider", f"default_read_ahead is DISABLED, and {fact}")
+    if allowed is ReadAheadAllowed.YES:
+        return _decision(ReadAheadStatus.YES, "destination", f"the destination sets readAheadAllowed=YES, and {fact}")
+    if is_unknown:
+        status = ReadAheadStatus.YES if assumed is DefaultReadAhead.YES else ReadAheadStatus.NO
+        return _decision(status, "provider", f"the destination defers to the queue, but {fact}, so {status.name} is assumed")
+    if queue.value is DefaultReadAhead.YES and queue.opt_in is not None and assumed is not DefaultReadAhead.YES:
+        reason = (
+            f"{fact}, but read ahead loses buffered non-persistent messages in a crash. "
+            f"To accept that, add {queue.opt_in} to the broker's URL. Otherwise set readAheadAllowed=NO on the destination"
+        )
+        return replace(_decision(ReadAheadStatus.NO, "provider", reason), needs_opt_in=True)
+    return _decide_from_settings(allowed, queue.value)
+
+
+def inhibited_by_history(requested: ReadAheadDecision) -> ReadAheadDecision:
+    """Return the decision for a trigger that would read ahead if it did not keep its messages for the history (TR-64)."""
+    reason = (
+        f"{requested.reason}, but the trigger keeps each message on the broker until the history has recorded it. "
+        'To read ahead and still skip duplicates, add non_persistent="read_ahead" to the trigger; '
+        "a crash then loses the buffered non-persistent messages"
+    )
+    return ReadAheadDecision(status=ReadAheadStatus.INHIBITED, decided_by="history", reason=reason, needs_opt_in=True)
 
 
 def _decide_from_settings(allowed: ReadAheadAllowed, default: DefaultReadAhead) -> ReadAheadDecision:

@@ -75,6 +75,8 @@ class Capabilities:
     """The provider replaces the id of every sent message, so a copy carries its original id in a property."""
     destination_properties: bool = False
     """The backend applies `Destination.jndi`, `queue_manager` and `properties`."""
+    read_ahead_inquiry: bool = False
+    """The backend implements `Transport.queue_read_ahead`, because it needs a queue's DEFREADA before it opens a receiver."""
     hidden_moves: bool = False
     """Whether the broker may move a message to a dead letter queue without recording the move in the message."""
     move_marker: str | None = None

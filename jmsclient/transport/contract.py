@@ -31,7 +31,7 @@ from jmsclient.message import Content
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.endpoint import Endpoint, Peer
 from jmsclient.transport.outcomes import ACCEPT, EXPIRE, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, Verb
-from jmsclient.transport.receiver import Arrival, PositionStore, Receiver, ReceiverSpec, Sink, SubscriptionKind
+from jmsclient.transport.receiver import Arrival, PositionStore, QueueReadAhead, Receiver, ReceiverSpec, Sink, SubscriptionKind
 from jmsclient.transport.sender import Begun, Receipt, Sender
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ __all__ = [
     "NotAQueueError",
     "Outcome",
     "Peer",
+    "QueueReadAhead",
     "RELEASE",
     "RETRY",
     "RETRY_ELSEWHERE",
@@ -313,6 +314,18 @@ class Transport(ABC):
 
         Returns:
             The limit, or None if there is none or the backend cannot determine it.
+        """
+        return None
+
+    def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
+        """Ask the broker for a queue's read ahead default. It is called only with `Capabilities.read_ahead_inquiry`.
+
+        Args:
+            destination: The queue or topic.
+            deadline: The monotonic time at which to stop waiting.
+
+        Returns:
+            The broker's answer, or None if the backend does not ask for this destination.
         """
         return None
 

@@ -12,7 +12,7 @@ from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.message import Content
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Peer, Transport, TransportSession
+from jmsclient.transport.contract import Peer, QueueReadAhead, Transport, TransportSession
 from jmsclient.transport.openings import SessionLimitError
 
 CLOSE_TIMEOUT = 5.0
@@ -142,6 +142,9 @@ class ConnectionPool(Transport):
 
     def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
         return self._first.delivery_limit(destination, deadline)
+
+    def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
+        return self.any_connected(deadline).queue_read_ahead(destination, deadline)
 
     def administration(self) -> Administration:
         return self._first.administration()

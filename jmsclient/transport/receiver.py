@@ -175,6 +175,16 @@ class ReceiverSpec:
     """
 
 
+@dataclass(frozen=True, slots=True)
+class QueueReadAhead:
+    """A queue's read ahead default (DEFREADA), as the broker reported it before a receiver opens."""
+
+    value: DefaultReadAhead
+    """The default, or UNKNOWN if the broker did not answer."""
+    opt_in: str | None = None
+    """The URL parameter that the program must add before a default of YES applies, or None if it applies already."""
+
+
 class Receiver(ABC):
     """Receives from one destination. It starts without demand, so nothing arrives before `request`."""
 

@@ -18,13 +18,13 @@ from jmsclient.destination import Persistence, ReadAheadAllowed, display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
-from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, decide
+from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, ask_queue, decide, inhibited_by_history
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Arrival, Receiver, Transport
+from jmsclient.transport.contract import Arrival, QueueReadAhead, Receiver, Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.binding import takes_async_session
 from jmsclient.trigger.declaration.spec import Declaration
@@ -82,6 +82,7 @@ class Lane:
         declaration = _with_window(declaration, capabilities)
         spec = receiver_spec(declaration, capabilities)
         transport = transport_for(declaration, spec, transport, urls, request_timeout)
+        queue = ask_queue(transport, declaration.destination, deadline)
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
@@ -94,7 +95,7 @@ class Lane:
         wakeup = clock.wakeup()
         options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
         capable = capabilities.take_on_arrival
-        initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
+        initial_decision = _decide_read_ahead(declaration, default_read_ahead, queue, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
         unseen = UnseenMessages(
             declaration.name,
@@ -136,7 +137,7 @@ class Lane:
         """The state for the lane that replaces this one, such as the position in a stream."""
         default = receiver.default_read_ahead
         default = default_read_ahead if default is DefaultReadAhead.UNKNOWN else default
-        decision = _decide_read_ahead(declaration, default, options, capable=capable)
+        decision = _decide_read_ahead(declaration, default, queue, options, capable=capable)
         self.read_ahead = ReadAhead(decision, intake)
         self._intake = intake
         if decision.used:
@@ -157,7 +158,7 @@ class Lane:
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
-            _log_read_ahead(declaration, self.read_ahead)
+            _log_read_ahead(declaration, self.read_ahead, decision)
             _warn_of_locking_timeout(declaration)
             _warn_of_endless_redelivery(declaration, is_stream=receiver.is_stream or receiver is self._stream)
         if pool_role != "spare":
@@ -271,12 +272,12 @@ def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, is_final=False, trigger=trigger)
 
 
-def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
-    """Log the read ahead decision: at INFO level if read ahead was requested, otherwise at DEBUG level."""
-    was_requested = (
-        read_ahead.status is not ReadAheadStatus.NO or declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES
-    )
-    level = logging.INFO if was_requested else logging.DEBUG
+def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead, decision: ReadAheadDecision) -> None:
+    """Log the read ahead decision: a warning if a flag has no effect, and at DEBUG level if nothing requested read ahead."""
+    if decision.needs_opt_in or (not decision.used and declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES):
+        level = logging.WARNING
+    else:
+        level = logging.DEBUG if decision.status is ReadAheadStatus.NO else logging.INFO
     name, status = declaration.name, read_ahead.status.name
     emit(
         "trigger", "read_ahead", f"trigger {display_name(name)!r}: {read_ahead.explain()}", level=level, trigger=name, status=status
@@ -284,12 +285,11 @@ def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead) -> None:
 
 
 def _decide_read_ahead(
-    declaration: Declaration, default: DefaultReadAhead, options: ConsumerOptions, *, capable: bool
+    declaration: Declaration, default: DefaultReadAhead, queue: QueueReadAhead | None, options: ConsumerOptions, *, capable: bool
 ) -> ReadAheadDecision:
     """Decide whether the trigger uses read ahead (TR-28, TR-64).
 
-    A trigger without duplicate detection counts as a DUPS_OK consumer. Duplicate detection inhibits read ahead, unless
-    non-persistent messages bypass the history.
+    A trigger counts as a DUPS_OK consumer. A history inhibits read ahead while `non_persistent` has its default.
     """
     decision = decide(
         declaration.destination.read_ahead_allowed,
@@ -298,11 +298,11 @@ def _decide_read_ahead(
         read_ahead_messages=options.read_ahead_messages,
         prefetch=declaration.prefetch,
         capable=capable,
+        queue=queue,
     )
-    if not decision.used or declaration.history is None or declaration.non_persistent == "bypass":
+    if not decision.used or declaration.history is None or declaration.non_persistent != "check":
         return decision
-    reason = "read ahead was requested, but a message is kept until the history has recorded it, unless non_persistent='bypass'"
-    return ReadAheadDecision(status=ReadAheadStatus.INHIBITED, decided_by="history", reason=reason)
+    return inhibited_by_history(decision)
 
 
 def _check_retention(declaration: Declaration, receiver: Receiver) -> None:

@@ -7,6 +7,7 @@ any time.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from functools import cached_property
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
@@ -45,6 +46,11 @@ class Context(ABC):
     def capabilities(self) -> Capabilities:
         """The current broker's features. They may change after a failover."""
         return self.transport.capabilities
+
+    @cached_property
+    def read_ahead_warnings(self) -> set[str]:
+        """The addresses of the queues for which a consumer has already warned that their DEFREADA has no effect."""
+        return set()
 
     @abstractmethod
     def consumer_closed(self, address: str, counters: BufferCounters) -> None:

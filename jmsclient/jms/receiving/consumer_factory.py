@@ -6,6 +6,7 @@ Unsupported features are refused before any request to the broker. Rules RA-1, R
 
 from __future__ import annotations
 
+import logging
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -13,8 +14,9 @@ from dataclasses import dataclass, replace
 
 from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.events import emit
 from jmsclient.jms.core.session_core import SessionCore
-from jmsclient.jms.read_ahead import ReadAheadDecision, decide
+from jmsclient.jms.read_ahead import ReadAheadDecision, ask_queue, decide
 from jmsclient.jms.receiving.buffer_sweeper import BufferSweeper
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
@@ -24,7 +26,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.selector import compile_selector
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Receiver, ReceiverSpec, SubscriptionKind
+from jmsclient.transport.contract import QueueReadAhead, Receiver, ReceiverSpec, SubscriptionKind
 
 DEFAULT_PREFETCH = 100
 _AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
@@ -249,7 +251,8 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
     The consumer joins the session before checking whether the connection is started, so it cannot miss a start (IF-37).
     """
     options = request.options
-    spec = _with_read_ahead(session, request.spec, request)
+    queue = ask_queue(session.context.transport, request.spec.destination, session.request_deadline())
+    spec = _with_read_ahead(session, request.spec, queue, request)
     if session.acknowledge_mode in (AcknowledgeMode.CLIENT, AcknowledgeMode.DUPS_OK):
         spec = replace(spec, settled_together=True)
     intake = Intake(
@@ -264,7 +267,9 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         on_discard=loss_emitter("consumer", spec.destination.address),
     )
     receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())
-    decision = _decide(session, spec.destination, receiver, request)
+    decision = _decide(session, spec.destination, receiver, queue, request)
+    if decision.needs_opt_in:
+        _warn_of_missing_opt_in(session, spec.destination, decision)
     if decision.used:
         intake.set_window(options.read_ahead_messages, take_on_arrival=True)
     transport = session.context.transport
@@ -299,15 +304,30 @@ def _window(session: SessionCore, spec: ReceiverSpec, prefetch: int | None) -> i
     return prefetch
 
 
-def _with_read_ahead(session: SessionCore, spec: ReceiverSpec, request: ConsumerRequest) -> ReceiverSpec:
+def _with_read_ahead(
+    session: SessionCore, spec: ReceiverSpec, queue: QueueReadAhead | None, request: ConsumerRequest
+) -> ReceiverSpec:
     """Return a copy of `spec` with `read_ahead` and `takes_all` set according to the consumer's read ahead decision."""
-    if not _decide(session, spec.destination, None, request).used:
+    if not _decide(session, spec.destination, None, queue, request).used:
         return spec
     return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)
 
 
+def _warn_of_missing_opt_in(session: SessionCore, destination: Destination, decision: ReadAheadDecision) -> None:
+    """Warn once per connection and queue that the queue's DEFREADA has no effect."""
+    warned, address = session.context.read_ahead_warnings, destination.address
+    if address not in warned:
+        warned.add(address)
+        text = f"{display_name(destination)}: read ahead is not used: {decision.reason}"
+        emit("consumer", "read_ahead_ignored", text, level=logging.WARNING, destination=address)
+
+
 def _decide(
-    session: SessionCore, destination: Destination, receiver: Receiver | None, request: ConsumerRequest
+    session: SessionCore,
+    destination: Destination,
+    receiver: Receiver | None,
+    queue: QueueReadAhead | None,
+    request: ConsumerRequest,
 ) -> ReadAheadDecision:
     default = DefaultReadAhead.UNKNOWN if receiver is None else receiver.default_read_ahead
     if default is DefaultReadAhead.UNKNOWN:
@@ -319,4 +339,5 @@ def _decide(
         read_ahead_messages=request.options.read_ahead_messages,
         prefetch=request.prefetch,
         capable=session.context.capabilities.take_on_arrival,
+        queue=queue,
     )

@@ -20,7 +20,7 @@ from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientEr
 from jmsclient.events import emit
 from jmsclient.message import Content
 from jmsclient.transport.administration import Administration
-from jmsclient.transport.contract import Endpoint, Transport, TransportListener, TransportSession
+from jmsclient.transport.contract import Endpoint, QueueReadAhead, Transport, TransportListener, TransportSession
 from jmsclient.transport.credentials import explaining_password, with_current_password
 from jmsclient.transport.failover import Backoff, FailoverUrls, ReconnectPolicy
 from jmsclient.transport.openings import OpeningGate, caused_disconnect
@@ -430,6 +430,9 @@ class ReconnectingTransport(Transport):
 
     def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
         return self._wait_for_transport(deadline).delivery_limit(destination, deadline)
+
+    def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
+        return self._wait_for_transport(deadline).queue_read_ahead(destination, deadline)
 
     def administration(self) -> Administration:
         return self._wait_for_transport(self.clock.deadline(0.0)).administration()

@@ -119,7 +119,7 @@ class Declaration:
         check_choice("in_progress", self.in_progress, ("redeliver", "in_doubt"))
         check_choice("history_unavailable", self.history_unavailable, ("suspend", "resolver", "in_doubt", "run"))
         check_choice("on_retry_failure", self.on_retry_failure, ("throw", "suspend"))
-        check_choice("non_persistent", self.non_persistent, ("check", "bypass"))
+        check_choice("non_persistent", self.non_persistent, ("check", "read_ahead", "bypass"))
         for setting, value in (("transacted", self.transacted), ("ordered", self.ordered), ("outbox", self.outbox)):
             if not isinstance(value, bool):
                 raise ConfigurationError(f"{setting}={value!r}: expected True or False")

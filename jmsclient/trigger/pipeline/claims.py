@@ -62,7 +62,7 @@ class ClaimBatcher:
         self._warned_no_id = False
         declaration = self._declaration = context.declaration  # cache the settings that are needed for every message
         self._checks_persistent = context.history is not None
-        self._checks_all = context.history is not None and declaration.non_persistent == "check"
+        self._checks_all = context.history is not None and declaration.non_persistent != "bypass"
         self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
         """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
         if declaration.has_stream_subscription:  # a redelivery without an entry is not New (TR-30)
