@@ -47,13 +47,19 @@ _parse_json = JSONDecoder().raw_decode
 
 
 class MessageDecoder:
-    """Reads the messages of one destination, on one thread at a time."""
+    """Reads the messages of one destination, on one thread at a time.
 
-    def __init__(self, context: JvmContext, address: str) -> None:
+    `source` is the Java destination. Create the decoder before the consumer, because the profile may adjust `source`.
+    """
+
+    def __init__(self, context: JvmContext, address: str, source: Any = None) -> None:
         self._context = context
         self._address = address
         profile, reader_class = context.profile, jpype.JClass("jmsclient.MessageReader")
-        self._reader = reader_class(context.api.Message.class_, profile.internal_properties, profile.short_waits_keep_order)
+        segment_properties = None if source is None else profile.watch_segments(source)
+        self._finds_segments = segment_properties is not None
+        hidden = (*profile.internal_properties, *(segment_properties or ()))
+        self._reader = reader_class(context.api.Message.class_, hidden, profile.short_waits_keep_order)
         self._can_wait = profile.can_wait and context.settings.timed_receive
         self._shortest_wait = 1 if profile.short_waits_keep_order else context.poll_milliseconds
         self.failure: Exception | None = None

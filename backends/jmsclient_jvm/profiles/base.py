@@ -129,6 +129,20 @@ class Profile:
         """Return the number of deliveries after which the provider removes a message from a Java queue, or None if unknown."""
         return None
 
+    def watch_segments(self, source: Any) -> tuple[str, ...] | None:
+        """Make a consumer's Java destination show which messages are segments, before the consumer is created.
+
+        Return the prefixes of the additional properties to hide, or None if `segment_position` is not to be called.
+        """
+        return None
+
+    def segment_position(self, properties: dict[str, Any]) -> str | None:
+        """Return the position of a received segment in its message, or None for a whole message.
+
+        This also removes the properties that `watch_segments` added but did not hide.
+        """
+        return None
+
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Return a stable id for a received message whose JMSMessageID changes with each delivery, or None."""
         return None
