@@ -7,6 +7,7 @@ in another task. Rules IF-1, IF-39, IF-41, IF-42.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from types import TracebackType
@@ -99,6 +100,7 @@ class MessageIterator(AsyncIterator[Message]):
         if not self._slot.looping:  # the task that began the iteration has ended, and another task continues it
             self._begin(receiver.tasks.current())
         reader, slot, waiters = receiver.reader, self._slot, receiver.waiters
+        slot.handled = sys.exception()
         if waiters.poll_budget and not receiver.session.pauses and (message := reader.settle_and_poll(slot)) is not None:
             waiters.poll_budget -= 1
             return message
@@ -208,8 +210,9 @@ class MessageConsumer:
     def __aiter__(self) -> AsyncIterator[Message]:
         """Iterate over messages until the consumer is closed.
 
-        In AUTO mode, a message is acknowledged when its task requests the next one, closes the consumer or returns. The message is
-        redelivered if the task is cancelled or raises before that.
+        In AUTO mode, a message is acknowledged when its task requests the next one, calls `message.acknowledge()`, closes the
+        consumer normally or returns. The message is redelivered if the task is cancelled or raises before that, or if an exception
+        leads to the close.
         """
         return MessageIterator(self._receiver, self._receiver.tasks.current())
 

@@ -16,10 +16,10 @@ class Message(model.Message):
     async def acknowledge(self) -> None:  # type: ignore[override]  # async, unlike in the base class
         """Acknowledge this message in INDIVIDUAL mode, or all messages that the session has delivered in CLIENT mode.
 
-        Other modes ignore the call.
+        In AUTO and DUPS_OK modes, this acknowledges the current message of an `async for` loop. Otherwise, the call is ignored.
 
         Raises:
             IllegalStateError: The session is closed, or the message belongs to a trigger.
         """
-        if self._acknowledge is not None:
-            await cast(Awaitable[None], self._acknowledge(self))
+        if self._acknowledge is not None and (pending := cast("Awaitable[None] | None", self._acknowledge(self))) is not None:
+            await pending

@@ -25,6 +25,8 @@ class LoopSlot:
     """Whether the task is inside its `async for` loop."""
     interrupted = False
     """Whether a cancellation interrupted the body of the `async for` loop."""
+    handled: BaseException | None = None
+    """The exception that the task was handling at the loop's latest step."""
 
 
 class PolledReader(ConsumerReader):
@@ -39,6 +41,8 @@ class PolledReader(ConsumerReader):
         """The slot of each task that receives from this consumer."""
         self.has_waiters = False
         """Whether a task is waiting for a message."""
+        self.acknowledge_in_loop: Callable[[Any], Any] | None = None
+        """The function behind `message.acknowledge()` for a message in a slot."""
         self._session = feed.session
         self._context = feed.session.context
         self._uses_slots = not (feed.manual_acknowledge or feed.transacted)
@@ -67,7 +71,7 @@ class PolledReader(ConsumerReader):
         message: Any
         if slot is not None and self._uses_slots:
             self.settle_slot(slot)  # The slot still holds a message only if its task requested two messages at once.
-            message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
+            message = feed.build_message(arrival.content, arrival.delivery_count, self.acknowledge_in_loop, arrival)
             feed.buffer.delivered += 1
             slot.arrival = arrival
             feed.pending = None
@@ -92,7 +96,8 @@ class PolledReader(ConsumerReader):
         slot.arrival = None
         if previous.receiver.hand_over_waits or not self._context.started or (arrival := feed.pop()) is None:
             return None
-        message: Message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)  # type: ignore[assignment]
+        acknowledge = self.acknowledge_in_loop
+        message: Message = feed.build_message(arrival.content, arrival.delivery_count, acknowledge, arrival)  # type: ignore[assignment]
         feed.buffer.delivered += 1
         slot.arrival = arrival
         feed.pending = None
@@ -131,6 +136,9 @@ class PolledReader(ConsumerReader):
         """
         if slot.arrival is not None and slot.arrival not in self._session.unacknowledged.arrivals:
             self._session.unacknowledged.append(slot.arrival)
+
+    def prepare_close(self) -> None:
+        """Do nothing, because `ReceivingTasks.close` decides on the loop's thread."""
 
     def accept_current(self) -> None:
         """Do nothing, because `ReceivingTasks.close` has already settled the current messages or passed them to the session."""

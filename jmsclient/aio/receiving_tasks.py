@@ -10,11 +10,15 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
+from jmsclient.aio.message import Message
 from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.session_state import SessionState, task_failed
 from jmsclient.aio.waiters import Waiters
+from jmsclient.errors import JmsClientError
+from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure
 
 RELEASE_DELAY = 0.5
 """Seconds that a consumer keeps its buffered messages for another task after a task ends or a receive is cancelled."""
@@ -45,6 +49,7 @@ class ReceivingTasks:
         self._task_done_callback = _weak_callback(self._on_task_done)
         self._timer_callback = _weak_callback(self._release_if_idle)
         self._timer: asyncio.TimerHandle | None = None
+        reader.acknowledge_in_loop = LoopAcknowledger(self._acknowledge_current)
 
     def current(self) -> asyncio.Task[Any]:
         """Return the calling task, and arrange to settle its message when it ends."""
@@ -63,6 +68,22 @@ class ReceivingTasks:
             slot.looping = False
             self._reader.settle_slot(slot, failed=task_failed(task))
             self.schedule_release()
+
+    async def _acknowledge_current(self, message: Message) -> None:
+        """Implement `message.acknowledge()` in an AUTO or DUPS_OK loop."""
+        reader, arrival = self._reader, message.arrival
+        self._session.calls.check_loop()
+        await self._session.wait_until_resumed()
+        slot = next((slot for slot in reader.slots.values() if slot.arrival is arrival), None)
+        if slot is None or self._session.core.guard.closed:
+            return
+        needs_confirmation = not arrival.settled
+        slot.interrupted = False
+        reader.settle_slot(slot)
+        reader.feed.flush_acknowledgements()
+        if needs_confirmation:
+            with suppress(JmsClientError):  # as for every acknowledgement in these modes, a failure only leads to a redelivery
+                await self._session.confirm_acknowledgements()
 
     def loop_interrupted(self, slot: LoopSlot) -> None:
         """Have the slot's message redelivered, because a cancellation ended its `async for` loop. The task may still be running."""
@@ -88,8 +109,8 @@ class ReceivingTasks:
     def close(self, *, failed: bool) -> None:
         """Begin closing the consumer, and settle each task's current message.
 
-        A message that another task's loop is still processing is left to the session. If `failed` is true, an exception caused the
-        close, and the settled messages are redelivered.
+        A message that another task's loop is still processing is left to the session. The settled messages are redelivered if an
+        exception caused the close: it is leaving an `async with` block (`failed`), or it led to a `finally` or `except` block.
         """
         reader, closing_task = self._reader, asyncio.current_task()
         reader.feed.mark_closing()
@@ -97,6 +118,7 @@ class ReceivingTasks:
             if slot.arrival is not None and slot.looping and task is not closing_task and not task.done():
                 reader.leave_to_session(slot)
                 continue
-            reader.settle_slot(slot, failed=failed or (task.done() and task_failed(task)))
+            raised = task_failed(task) if task.done() else closing_after_failure(slot.handled)
+            reader.settle_slot(slot, failed=failed or raised)
             task.remove_done_callback(self._task_done_callback)
             del reader.slots[task]

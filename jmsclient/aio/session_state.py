@@ -106,6 +106,10 @@ class SessionState:
         if self.core.acknowledger.accept(None if message is None else message.arrival):
             await self._confirm_call.run()
 
+    async def confirm_acknowledgements(self) -> None:
+        """Wait until the broker has the session's acknowledgements."""
+        await self._confirm_call.run()
+
     def enlist(self, sending: Sending) -> None:
         """Track a transacted send until it is confirmed or the transaction ends."""
         self._unconfirmed[sending] = sending

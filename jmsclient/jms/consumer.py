@@ -49,6 +49,7 @@ class MessageConsumer:
         """The function called with each message on the session's dispatcher thread, or None.
 
         Any thread may set it. While it is set and the connection is started, only the dispatcher thread may use the session.
+        An `async def` or generator function raises TypeError.
         """
         return self._core.listener_delivery.listener
 
@@ -120,7 +121,11 @@ class MessageConsumer:
         return self._reader.receive_body(type, checked_timeout(timeout))
 
     def __iter__(self) -> Iterator[Message]:
-        """Yield messages until the consumer is closed. In AUTO mode, the next iteration or the close acknowledges each one."""
+        """Yield messages until the consumer is closed.
+
+        In AUTO mode, a message is acknowledged by the next iteration, by `message.acknowledge()` or by a normal close. It is
+        redelivered if an exception leads to the close. If the application catches the exception before, the close is a normal one.
+        """
         return self._reader.iterate(self)
 
     def __next__(self) -> Message:
@@ -147,7 +152,8 @@ class MessageConsumer:
         Otherwise, or without a listener, they are discarded and logged.
 
         Any thread may call this. In the consumer's own listener, or a signal handler that interrupted the session, it only
-        schedules the close.
+        schedules the close. If a loop is running, a close from another thread or a signal handler leaves the loop's current
+        message to its next iteration.
 
         Args:
             immediate: Do not wait for the listener.
@@ -160,6 +166,7 @@ class MessageConsumer:
             CloseTimeout: The timeout expired. Nothing is lost; call `close` again.
             IllegalStateError: Its own listener made the call, and `ConsumerOptions.close_in_listener` is "raise".
         """
+        self._reader.finish_loop()
         return self._core.close(immediate=immediate, timeout=timeout)
 
     def __enter__(self) -> MessageConsumer:

@@ -16,7 +16,7 @@ from jmsclient.jms.producer import MessageProducer
 from jmsclient.jms.receiving.browser_core import open_browser
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_factory import consumer_spec, delete_subscription, open_consumer, subscription_spec
-from jmsclient.jms.receiving.listener_delivery import MessageListener
+from jmsclient.jms.receiving.listener_delivery import MessageListener, check_listener
 from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.options import ConsumerOptions
 from jmsclient.transport.capabilities import Capabilities
@@ -220,6 +220,7 @@ class Session:
     def _open_consumer(
         self, spec: ReceiverSpec, listener: MessageListener | None, prefetch: int | None, options: ConsumerOptions | None
     ) -> MessageConsumer:
+        check_listener(listener)
         core = open_consumer(self._core, spec, prefetch, options)
         consumer = self._consumers[core] = MessageConsumer(core)
         if listener is not None:

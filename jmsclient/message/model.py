@@ -503,7 +503,7 @@ class Message:
     def acknowledge(self) -> None:
         """Acknowledge this message in INDIVIDUAL mode, or all messages that the session has delivered in CLIENT mode.
 
-        Other modes ignore the call.
+        In AUTO and DUPS_OK modes, this acknowledges the current message of a `for` loop. Otherwise, the call is ignored.
 
         Raises:
             IllegalStateError: The session is closed, or the message belongs to a trigger or is a deep or pickled copy.
@@ -523,7 +523,8 @@ class Message:
     def __getstate__(self) -> _State:
         """Return the state for `pickle` and `deepcopy`, without the links to the session and the backend."""
         attributes, slots = cast("_State", super().__getstate__())
-        slots.update(arrival=None, _acknowledge=self._acknowledge and _refuse_acknowledgement)
+        required = self._acknowledge is not None and not getattr(self._acknowledge, "optional", False)
+        slots.update(arrival=None, _acknowledge=_refuse_acknowledgement if required else None)
         if self.shares_content:
             slots.update(_content=DetachedContent(self._content), _body=_NOT_DECODED)
         elif "_received" in slots:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import signal
 import sys
 import threading
 from collections.abc import Iterable
+from functools import partial
 from types import FrameType
 
 if sys.platform == "win32":
@@ -67,3 +69,36 @@ def unblock(numbers: Iterable[int]) -> None:
     """Undo `block`."""
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+
+
+def in_signal_handler() -> bool:
+    """Return whether a Python signal handler is among the callers.
+
+    Python has no API for this. A handler is recognized by its code if it is still installed, and otherwise by its arguments, which
+    include the frame that it interrupted.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        return False
+    installed = {_code_of(handler) for number in signal.valid_signals() if callable(handler := signal.getsignal(number))}
+    frame = inspect.currentframe()
+    while frame is not None and (caller := frame.f_back) is not None:
+        if frame.f_code in installed or any(argument is caller for argument in _arguments(frame)):
+            return True
+        frame = caller
+    return False
+
+
+def _code_of(handler: object) -> object:
+    while isinstance(handler, partial):
+        handler = handler.func
+    return getattr(handler, "__code__", None) or getattr(type(handler).__call__, "__code__", None)
+
+
+def _arguments(frame: FrameType) -> list[object]:
+    """Return the positional arguments of a call, unless its function cannot take the two arguments of a signal handler."""
+    names, rest, _ = inspect.getargs(frame.f_code)
+    if len(names) < 2 and rest is None:
+        return []
+    values = frame.f_locals
+    extra = values.get(rest or "")
+    return [*map(values.get, names), *(extra if isinstance(extra, tuple) else ())]

@@ -204,7 +204,7 @@ class SessionCore(ConsumerOwner):
         if guard.active_thread == thread_id:  # a signal handler has interrupted a call, so waiting for that call would deadlock
             self._background.post(lambda: close_in_thread(lambda: self.close(timeout)))
             for consumer in self.consumers:
-                consumer.feed.mark_closing()
+                consumer.mark_closing()
             return
         timed_out: CloseTimeout | None = None
         for consumer in self.consumers:

@@ -22,7 +22,7 @@ from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import ConsumerReader
-from jmsclient.jms.receiving.listener_delivery import ListenerDelivery, MessageListener
+from jmsclient.jms.receiving.listener_delivery import ListenerDelivery, MessageListener, check_listener
 from jmsclient.jms.receiving.listener_redelivery import ListenerRedelivery
 from jmsclient.message import Message
 from jmsclient.prefetch.close_report import CloseReport
@@ -163,8 +163,7 @@ class ConsumerCore:
     def set_listener(self, listener: MessageListener | None) -> None:
         """Set, replace or remove the listener. Any thread may call this."""
         self.feed.check_open()
-        if listener is not None and not callable(listener):
-            raise TypeError(f"listener={listener!r}: expected a callable that takes a message, or None")
+        check_listener(listener)
         removed = listener is None and self.listener_delivery.listener is not None
         self.listener_delivery.listener = listener
         self.owner.update_delivery()
@@ -223,7 +222,7 @@ class ConsumerCore:
         on_dispatcher = guard.is_dispatcher(thread_id)
         if on_dispatcher and self._in_listener_call and not immediate:
             self._check_close_in_listener()
-        self.feed.mark_closing()
+        self.mark_closing()
         if in_signal_handler:
             session.background.post(lambda: close_in_thread(lambda: self.close(immediate=immediate, timeout=timeout)))
             return CloseReport()
@@ -242,9 +241,17 @@ class ConsumerCore:
             raise
         return self._report()
 
+    def mark_closing(self) -> None:
+        """Stop delivering, and decide what happens to a loop's current message. Safe in a signal handler.
+
+        The decision depends on the caller, so call this on the thread on which the application requested the close.
+        """
+        self.feed.mark_closing()
+        self.reader.prepare_close()
+
     def __del__(self) -> None:
         """Schedule the close of a consumer that the application has dropped (RA-25). A finalizer must not take a lock."""
-        if not self.feed.closed and not self._guard.closed:
+        if (not self.feed.closed or self.reader.holds_message) and not self._guard.closed:
             self._session.background.post(self._close_dropped)
 
     def _close_dropped(self) -> None:

@@ -1,24 +1,29 @@
 """The interface through which an application pulls messages from a consumer, and its implementation for threads.
 
-In AUTO mode, a `for` loop acknowledges a message when it requests the next one or the consumer closes. The loop holds only the
-current message. All other messages stay in the buffer, so a close and the statistics include them, and an exception from a signal
-handler cannot lose them.
+In AUTO mode, a `for` loop acknowledges a message when it requests the next one or the consumer closes after the work is done. The
+loop holds only the current message. All other messages stay in the buffer, so a close and the statistics include them, and an
+exception from a signal handler cannot lose them.
 
 Rules RA-13, RA-22, IF-1, IF-4, IF-18, IF-39, IF-40.
 """
 
 from __future__ import annotations
 
+import sys
+import threading
 from _thread import get_ident
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TypeVar
 
-from jmsclient.errors import MessageFormatError
+from jmsclient.errors import JmsClientError, MessageFormatError
 from jmsclient.jms.receiving.consumer_demand import DRAIN_TIMEOUT
 from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT, ConsumerFeed
+from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure
 from jmsclient.message import Message
-from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
+from jmsclient.system.signals import in_signal_handler
+from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome
 
 B = TypeVar("B", str, bytes, dict, list)  # type: ignore[type-arg]  # unparameterised, because `isinstance` needs plain types
 
@@ -36,9 +41,18 @@ class ConsumerReader(ABC):
     def blocks_close(self) -> bool:
         """Whether a receive is in progress that a close must wait for."""
 
+    @property
+    def holds_message(self) -> bool:
+        """Whether a loop has a current message that nothing settles if the application drops the consumer."""
+        return False
+
+    @abstractmethod
+    def prepare_close(self) -> None:
+        """Decide what a close does with the current message of each `for` loop. Runs on the thread that requests the close."""
+
     @abstractmethod
     def accept_current(self) -> None:
-        """Acknowledge the current message of each `for` loop, because the consumer is closing."""
+        """Acknowledge the current message of each `for` loop because the consumer is closing, unless it is still in use."""
 
     @abstractmethod
     def retry_current(self) -> None:
@@ -63,6 +77,12 @@ class BlockingReader(ConsumerReader):
         self._guard = feed.session.guard
         self._context = feed.session.context
         self._current: Arrival | None = None
+        self._acknowledge = LoopAcknowledger(self._acknowledge_current)
+        self._acknowledged: Arrival | None = None  # the latest current message that the application acknowledged itself
+        self._handled: BaseException | None = None  # the exception that was being handled at the loop's latest step
+        self._loop_thread = 0  # the thread that took that step
+        self._looping = False  # False once the iterator that returned the current message has been dropped
+        self._left_to_loop = False  # whether a close found the loop still running
 
     # -- receiving --------------------------------------------------------------------------------------------------
 
@@ -175,9 +195,11 @@ class BlockingReader(ConsumerReader):
         feed, guard, context = self._feed, self._guard, self._context
         intake, buffer, queue, recorder, build_message = feed.intake, feed.buffer, feed.queue, feed.recorder, feed.build_message
         plain_auto = not (feed.manual_acknowledge or feed.transacted or feed.traced or feed.batcher is not None)
+        acknowledge, handled_exception = self._acknowledge, sys.exception
         while True:
             message: Message | None = None
-            thread_id = get_ident()
+            self._loop_thread = thread_id = get_ident()
+            self._looping = True
             # Hot path: this inlines `next_message` and `ConsumerFeed.pop` for a buffered message that has no expiry.
             if (
                 plain_auto
@@ -207,7 +229,8 @@ class BlockingReader(ConsumerReader):
                         arrival.handed_over = True
                         if len(queue) <= buffer.refill_mark:
                             intake.request_window()
-                        message = build_message(arrival.content, arrival.delivery_count, None, arrival)
+                        message = build_message(arrival.content, arrival.delivery_count, acknowledge, arrival)
+                        self._handled = handled_exception()
                         buffer.delivered += 1
                         self._current = arrival
                         feed.pending = None
@@ -218,13 +241,20 @@ class BlockingReader(ConsumerReader):
                 message = self.next_message()
                 if message is None:
                     return
-            yield message
+            try:
+                yield message
+            except GeneratorExit:  # a `break`, a `return` or an exception has ended the loop
+                if message.arrival is self._current:
+                    self._looping = False
+                raise
 
     def next_message(self) -> Message | None:
         """Acknowledge the loop's current message and wait for the next. Return None once the consumer is closed."""
         feed, guard = self._feed, self._guard
-        thread_id = get_ident()
+        self._loop_thread = thread_id = get_ident()
+        self._looping = True
         if feed.closed or feed.closing:
+            self._settle_current(ACCEPT)
             return None
         if guard.active_thread:
             raise guard.busy_error()
@@ -243,7 +273,8 @@ class BlockingReader(ConsumerReader):
                 return None
             if feed.transacted or feed.manual_acknowledge:
                 return feed.deliver(arrival)
-            message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
+            message = feed.build_message(arrival.content, arrival.delivery_count, self._acknowledge, arrival)
+            self._handled = sys.exception()
             feed.buffer.delivered += 1
             self._current = arrival
             feed.pending = None
@@ -251,6 +282,37 @@ class BlockingReader(ConsumerReader):
         finally:
             self.active = False
             guard.active_thread = 0
+
+    def _acknowledge_current(self, message: Message) -> None:
+        """Implement `message.acknowledge()` in an AUTO or DUPS_OK loop. Any thread may call this."""
+        arrival, session = message.arrival, self._session
+        if arrival is not self._current or self._guard.closed:
+            return
+        self._acknowledged = arrival
+        if arrival.settled:
+            return
+        self._feed.intake.settle((arrival,), ACCEPT)
+        if self._feed.closing:
+            session.background.post(session.close_lingering)
+        with suppress(JmsClientError):  # as for every acknowledgement in these modes, a failure only leads to a redelivery
+            session.background.call_shielded(lambda: session.transport_session.flush(session.request_deadline()))
+
+    def _settle_current(self, outcome: Outcome) -> None:
+        if (current := self._current) is None:
+            return
+        if not self._guard.closed:  # otherwise, the broker has already requeued the message
+            self._feed.intake.settle((current,), outcome)
+            if self._left_to_loop:
+                self._session.background.post(self._session.close_lingering)
+        self._current = self._handled = None
+
+    def finish_loop(self) -> None:
+        """Settle a message that an earlier close left to the loop, if the loop's own thread now closes the consumer."""
+        if self._left_to_loop and self.holds_message and get_ident() == self._loop_thread and not in_signal_handler():
+            if sys.exception() is self._handled and not closing_after_failure(self._handled):
+                self._settle_current(ACCEPT)
+            else:
+                self.retry_current()
 
     # -- ConsumerReader interface -----------------------------------------------------------------------------------
 
@@ -262,16 +324,32 @@ class BlockingReader(ConsumerReader):
     def blocks_close(self) -> bool:
         return self.active
 
+    @property
+    def holds_message(self) -> bool:
+        return self._current is not None
+
+    def prepare_close(self) -> None:
+        if self._looping and self._interrupts_loop():
+            self._left_to_loop = True
+        # A signal handler that interrupted a call on the session must not settle, because that call may hold the intake's lock.
+        elif self._current is not None and self._guard.active_thread != get_ident() and closing_after_failure(self._handled):
+            self.retry_current()
+
+    def _interrupts_loop(self) -> bool:
+        """Return whether the caller runs beside the loop's body: on another thread, or in a signal handler."""
+        if get_ident() == self._loop_thread:
+            return (self._current is not None or self.active) and in_signal_handler()
+        return any(thread.ident == self._loop_thread for thread in threading.enumerate())
+
     def accept_current(self) -> None:
-        if (current := self._current) is not None:
-            self._feed.intake.settle((current,), ACCEPT)
-            self._current = None
+        if not self._left_to_loop:
+            self._settle_current(ACCEPT)
+        elif (current := self._current) is not None:
+            self._session.unacknowledged.append(current)  # this keeps the receiver open until the message is settled (IF-27)
 
     def retry_current(self) -> None:
-        if (current := self._current) is not None:
-            self._feed.intake.settle((current,), RETRY)
-            self._current = None
+        self._settle_current(RETRY)
 
     def recover_current(self, delay: float) -> list[Arrival]:
         current, self._current = self._current, None
-        return self._feed.recover(current, delay)
+        return [] if current is self._acknowledged else self._feed.recover(current, delay)

@@ -5,6 +5,7 @@ Rules IF-12, IF-17, IF-39, TR-74; Jakarta Messaging 3.1 sections 6.2.7 and 8.7.
 
 from __future__ import annotations
 
+import inspect
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -21,6 +22,34 @@ from jmsclient.system.fork import exit_child, forks
 from jmsclient.transport.contract import ACCEPT, Arrival
 
 MessageListener = Callable[[Message], object]
+_USE_ASYNCIO = "use a plain function, or receive with `async for` in the asyncio API, jmsclient.aio"
+
+
+class ListenerResultError(TypeError):
+    """A listener returned a coroutine or a generator, so its work has not run."""
+
+
+def check_listener(listener: object) -> None:
+    """Raise TypeError unless `listener` is None, or a callable whose body runs when it is called."""
+    if listener is None:
+        return
+    if not callable(listener):
+        raise TypeError(f"listener={listener!r}: expected a callable that takes a message, or None")
+    for function in (listener, type(listener).__call__):
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"listener={listener!r}: nothing would await this `async def` function; {_USE_ASYNCIO}")
+        if inspect.isgeneratorfunction(function):
+            raise TypeError(f"listener={listener!r}: a call does not run a function that contains `yield`; {_USE_ASYNCIO}")
+
+
+def _check_result(result: object) -> None:
+    """Raise ListenerResultError if a listener returned a coroutine or a generator."""
+    if inspect.iscoroutine(result):
+        if inspect.getcoroutinestate(result) == inspect.CORO_CREATED:
+            result.close()  # the error replaces Python's "never awaited" warning
+        raise ListenerResultError(f"the listener returned a coroutine, which nothing awaits; {_USE_ASYNCIO}")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise ListenerResultError(f"the listener returned a generator, which nothing runs; {_USE_ASYNCIO}")
 
 
 class ListenerDelivery:
@@ -81,9 +110,11 @@ class ListenerDelivery:
         self._current = arrival
         forks_before = forks.number  # this inlines the fork check of `call_contained` to save a call
         try:
-            listener(message)
+            result = listener(message)
             if forks.number != forks_before:
                 exit_child()
+            if result is not None:
+                _check_result(result)
         except BaseException as error:  # noqa: BLE001  # the dispatcher thread has no caller that could handle the exception
             if forks.number != forks_before:
                 exit_child(error)
@@ -114,7 +145,8 @@ class ListenerDelivery:
         if (tracer := instruments.tracer) is None:
             return listener(message)
         with tracer.processing(self._session.context.transport.peer, self._feed.destination, [message.arrival]):
-            return listener(message)
+            _check_result(listener(message))  # inside the span, so that it records the failure
+        return None
 
     def _handle_failure(self, arrival: Arrival, error: BaseException) -> None:
         """Log the listener's error, and have the message redelivered if that is still possible."""
@@ -132,7 +164,8 @@ class ListenerDelivery:
         else:
             outcome = "will be redelivered" + (f" in {failure.delay:g} s" if failure.delay else "")
             self._session.unacknowledged.forget((arrival,))
-            self.redelivery.retry(arrival, failure.delay)
+            # Such a listener fails for every message, and must not use up the deliveries of the whole backlog at once.
+            self.redelivery.retry(arrival, failure.delay, hold=isinstance(error, ListenerResultError))
         emit(
             "consumer",
             "listener_failed",

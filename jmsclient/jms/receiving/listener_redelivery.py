@@ -35,10 +35,13 @@ class ListenerRedelivery:
         self._update_delivery = update_delivery
         self._held = 0
 
-    def retry(self, arrival: Arrival, delay: float) -> None:
-        """Have a message redelivered after `delay` seconds, or at once if its consumer is closing."""
+    def retry(self, arrival: Arrival, delay: float, *, hold: bool = False) -> None:
+        """Have a message redelivered after `delay` seconds, or at once if its consumer is closing.
+
+        With `hold`, the client holds the message even if the broker could delay it. That limits how many messages fail at a time.
+        """
         keep_order = self._intake.buffer.window <= 1
-        if keep_order or (delay and not self._session.context.capabilities.delayed_release):
+        if keep_order or (delay and (hold or not self._session.context.capabilities.delayed_release)):
             self._session.background.call(lambda: self._hold(arrival, delay, keep_order=keep_order))
         else:
             self._intake.settle((arrival,), Outcome(verb=Verb.RETRY, back_off=delay) if delay else RETRY)
