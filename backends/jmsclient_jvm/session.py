@@ -25,7 +25,8 @@ from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
 from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceiver, SettledReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
-from jmsclient_jvm.receivers.streaming import StreamingReceiver
+from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
+from jmsclient_jvm.receivers.shared_session import SharedSessionReceiver
 from jmsclient_jvm.receivers.transacted import SpareReceiver, TransactedReceiver, Transaction
 from jmsclient_jvm.sender import JvmSender
 from jmsclient_jvm.slot import Slot
@@ -72,10 +73,14 @@ class JvmSession(TransportSession):
         if (spec.pre_settled or spec.takes_all) and needs_listener:
             return ListeningReceiver(context, spec, sink)
         if spec.read_ahead and not spec.pre_settled and spec.kind != "topic":
-            return StreamingReceiver(context, spec, sink)
+            return ReadAheadReceiver(context, spec, sink)
         if spec.pre_settled or spec.takes_all:
             return SettledReceiver(context, spec, sink)
-        return (TopicReceiver if spec.kind == "topic" else PooledReceiver)(context, spec, sink)
+        if spec.kind == "topic":
+            return TopicReceiver(context, spec, sink)
+        if spec.settled_together or spec.kind in ("durable", "shared"):
+            return SharedSessionReceiver(context, spec, sink)
+        return PooledReceiver(context, spec, sink)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:
         self._check_open()

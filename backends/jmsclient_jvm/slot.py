@@ -10,6 +10,7 @@ from typing import Any
 import jpype
 
 from jmsclient.errors import IllegalStateError
+from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.session_supply import Shrink
@@ -17,13 +18,12 @@ from jmsclient_jvm.session_supply import Shrink
 
 @dataclass(kw_only=True, slots=True)
 class UnitOfWork:
-    """The messages of a session since its last commit or rollback."""
+    """The messages of a session since its last commit or rollback. Only a `Transaction` records their outcomes here."""
 
     unsettled: int = 0
     accepted: int = 0
-    """The number of accepted messages. Only `PooledReceiver` counts them."""
-    has_accepts: bool = False
     has_releases: bool = False
+    has_receives: bool = False
     has_sends: bool = False
     last_message: Any = None
     """The last Java message that was received. In CLIENT mode, acknowledging it acknowledges all messages of the session."""
@@ -31,7 +31,7 @@ class UnitOfWork:
     @property
     def is_empty(self) -> bool:
         """Whether a commit would affect none of the application's messages."""
-        return not (self.unsettled or self.has_accepts or self.has_releases or self.has_sends)
+        return not (self.unsettled or self.accepted or self.has_releases or self.has_receives or self.has_sends)
 
 
 class Slot:
@@ -77,6 +77,11 @@ class Slot:
         elif work.last_message is not None:
             work.last_message.acknowledge()
 
+    def commit_empty_poll(self) -> None:
+        """Commit after a poll that returned nothing, because IBM MQ moves poison messages within the session's transaction."""
+        if self.is_transacted and self.work.is_empty:
+            self.session.commit()
+
     def rollback(self) -> None:
         """Return every message that the session has received to the broker for redelivery."""
         self.work = UnitOfWork()
@@ -120,7 +125,12 @@ class ConsumerSlot(Slot):
         self.is_for_receiving = True
         self.lock = threading.RLock()
         self.consumer: Any = None
-        self.idle_since = 0.0
+
+    def hold(self, reader: MessageDecoder) -> None:
+        """Record that the session has received messages through `reader`, which its next commit consumes."""
+        self.work.has_receives = True
+        if not self.is_transacted:
+            self.work.last_message = reader.last_message
 
     def close_consumer(self) -> None:
         """Close the consumer, unless the session is in CLIENT mode and has unsettled messages, which some providers would then

@@ -40,18 +40,13 @@ class SettledReceiver(PollingReceiver):
         if prefetches and (slot := self._open_prefetching_slot(AUTO)):
             self._slot.reset()
             self._slot = slot
-        self._consumer()
+        self._consumer_of(self._slot)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Do nothing, because the messages are settled."""
 
-    def _consumer(self) -> Any:
-        if self._slot.consumer is None:
-            self._slot.consumer = self._create_consumer(self._slot.session)
-        return self._slot.consumer
-
     def _fetch(self) -> None:
-        self._deliver_batch(self._decoder.receive_many(self._consumer(), self._batch_size()))
+        self._deliver_batch(self._decoder.receive_many(self._consumer_of(self._slot), self._batch_size()))
         if self._decoder.failure is not None:
             raise self._decoder.failure
 
@@ -59,9 +54,7 @@ class SettledReceiver(PollingReceiver):
         self._deliver_settled(batch)
 
     def _recover(self, error: JmsClientError) -> None:
-        # If closing the consumer could end its subscription, close it only after a repeated failure.
-        if self._source_outlives_consumers or self._backoff:
-            self._slot.close_consumer()
+        self._close_consumer(self._slot, self._failure_occasion())
 
     def _detach(self) -> None:
         self.is_disposed = True
@@ -114,7 +107,7 @@ class ListeningReceiver(SettledReceiver):
     def _fetch(self) -> None:
         if self._inbox is None:
             inbox = jpype.JClass("jmsclient.Inbox")()
-            self._consumer().setMessageListener(inbox.listener(self._context.api.MessageListener.class_))
+            self._consumer_of(self._slot).setMessageListener(inbox.listener(self._context.api.MessageListener.class_))
             self._context.dependents.add(inbox)  # a blocked listener would keep the connection from closing
             self._inbox = inbox
         self._deliver_settled(self._decoder.receive_many(self._inbox, self._batch_size()))

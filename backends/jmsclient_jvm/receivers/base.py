@@ -3,6 +3,9 @@
 A JMS listener has no flow control, so a receiver calls `receive` with a short timeout while it has demand. Each poll is one task of
 the receiver's executor. A drain or close is another task, so it waits for one poll at most. If a poll fails while the connection
 works, only this receiver waits, with a growing delay, and then polls again.
+
+A receiver ends in two steps. `close` ends the deliveries, and `_detach` then closes the Java consumers, while unsettled messages
+can still be settled. `dispose` closes the JMS sessions too, which returns those messages to the broker.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import display_name
-from jmsclient.errors import ConnectionLostError, JmsClientError
+from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import MessageDecoder, Received
@@ -29,7 +32,8 @@ from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.profiles.generic import prefetch_advice
-from jmsclient_jvm.slot import PrefetchingSlot
+from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
+from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 CONSUMING_VERBS = (Verb.ACCEPT, Verb.EXPIRE)
 """The outcomes that remove a message. JMS can express all other outcomes only as a redelivery."""
@@ -38,6 +42,11 @@ FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
 PREFETCH_WARNING_THRESHOLD = 50
 """The number of consecutive messages, without an empty poll, after which a warning about the client's prefetch is logged."""
+
+
+def may_have_taken_message(error: JmsClientError) -> bool:
+    """Return whether a receive that failed with this error may have left a message in the session's transaction."""
+    return not isinstance(error, DestinationPausedError)
 
 
 class PollingReceiver(Receiver):
@@ -63,6 +72,11 @@ class PollingReceiver(Receiver):
         """Whether every message is acknowledged on arrival, which makes the vendor's own read ahead safe."""
         self._source_outlives_consumers = spec.kind in ("queue", "shared_durable")
         """Whether the queue or subscription allows several consumers, and keeps its messages while it has no consumer."""
+        self._closing_occasions = closing_occasions(
+            source_outlives_consumers=self._source_outlives_consumers,
+            prefetches=context.prefetches,
+            overfetches=context.profile.overfetches_after_timeout,
+        )
 
     @property
     def problem(self) -> str | None:
@@ -206,20 +220,30 @@ class PollingReceiver(Receiver):
         self._is_backing_off = False
         self.resume()
 
-    def _must_close_consumer(self) -> bool:
-        """Return whether the consumer that just received a message must be closed, because it may have prefetched further messages.
+    def _consumer_of(self, slot: ConsumerSlot) -> Any:
+        if slot.consumer is None:
+            slot.consumer = self._create_consumer(slot.session)
+        return slot.consumer
 
-        Closing the consumer makes those messages available to other sessions.
-        """
-        context, decoder = self._context, self._decoder
-        timed_out, decoder.may_have_timed_out = decoder.may_have_timed_out, False
-        if not self._source_outlives_consumers:
-            return False
-        if context.prefetches:
+    def _close_consumer(self, slot: ConsumerSlot, occasion: Occasion) -> None:
+        """Close the slot's consumer if it may keep messages after this occasion."""
+        if occasion in self._closing_occasions:
+            slot.close_consumer()
+
+    def _failure_occasion(self) -> Occasion:
+        return Occasion.REPEATED_FAILURE if self._backoff else Occasion.FAILURE
+
+    def _receive_occasion(self) -> Occasion:
+        """Count a message that was just received, and return whether a timeout preceded it."""
+        self._count_message()
+        timed_out, self._decoder.may_have_timed_out = self._decoder.may_have_timed_out, False
+        return Occasion.RECEIVE_AFTER_TIMEOUT if timed_out else Occasion.RECEIVE
+
+    def _count_message(self) -> None:
+        if Occasion.RECEIVE in self._closing_occasions:
             self._messages_since_empty_poll += 1
             if self._messages_since_empty_poll == PREFETCH_WARNING_THRESHOLD:
                 self._warn_of_prefetch()
-        return context.prefetches or (timed_out and context.profile.overfetches_after_timeout)
 
     def _warn_of_prefetch(self) -> None:
         context = self._context

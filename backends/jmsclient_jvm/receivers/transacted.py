@@ -11,9 +11,10 @@ from typing import Any
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
+from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
-from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver
+from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver, may_have_taken_message
+from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
@@ -47,7 +48,7 @@ class Transaction:
         for arrival in arrivals:
             if arrival.settled:
                 continue
-            work.has_accepts |= is_accept
+            work.accepted += is_accept
             if arrival.tag is work:
                 work.has_releases |= not is_accept
                 work.unsettled -= 1
@@ -82,7 +83,7 @@ class Transaction:
         A trigger may still retry or dead-letter those messages.
         """
         work = self.slot.work
-        if work.has_accepts or work.has_releases or work.has_sends or not work.unsettled:
+        if work.accepted or work.has_releases or work.has_sends or not work.unsettled:
             self.rollback()
 
     def resume(self) -> None:
@@ -94,7 +95,7 @@ class Transaction:
     def _release(self) -> None:
         """Roll back at once if the transaction holds only released messages, so that the broker can redeliver them."""
         work = self.slot.work
-        if work.has_releases and not (work.unsettled or work.has_accepts or work.has_sends or self.slot.is_closed):
+        if work.has_releases and not (work.unsettled or work.accepted or work.has_sends or self.slot.is_closed):
             self.rollback()
 
 
@@ -128,8 +129,8 @@ class TransactedReceiver(PollingReceiver):
 
     def close_idle_consumer(self) -> None:
         """Close the Java consumer if the transaction is empty. The next poll creates another."""
-        if self._source_outlives_consumers and self._slot.work.is_empty:
-            self._close_consumer()
+        if Occasion.IDLENESS in self._closing_occasions and self._slot.work.is_empty:
+            self._drop_consumer()
 
     _free_buffered_messages = close_idle_consumer
 
@@ -148,30 +149,29 @@ class TransactedReceiver(PollingReceiver):
             with transaction.lock:
                 slot.work.unsettled += 1
             transaction.active = self
-            if self.spec.pool_role is not None and self._must_close_consumer():
-                self._close_consumer()
+            if self.spec.pool_role is not None and self._receive_occasion() in self._closing_occasions:
+                self._drop_consumer()
             self._deliver(received, slot.work)
         elif slot.work.is_empty:
             self._messages_since_empty_poll = 0
-            slot.session.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
+            slot.commit_empty_poll()
 
     def _recover(self, error: JmsClientError) -> None:
         if self._slot.work.is_empty:
             self._transaction.rollback()
-            if self._backoff:  # If closing the consumer could end its subscription, close it only after a repeated failure.
-                self._close_consumer()
-        # A commit could consume a message that the failed receive did not return, so force a rollback.
-        elif not isinstance(error, DestinationPausedError):
+            if self._failure_occasion() in self._closing_occasions:
+                self._drop_consumer()
+        elif may_have_taken_message(error):  # force a rollback, because a commit would consume that message
             with self._transaction.lock:
                 self._slot.work.has_releases = True
 
-    def _close_consumer(self) -> None:
+    def _drop_consumer(self) -> None:
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
             self._context.close_consumer(consumer)
 
     def _detach(self) -> None:
-        self._close_consumer()
+        self._drop_consumer()
         self.is_disposed = True
         if self in self._transaction.receivers:
             self._transaction.receivers.remove(self)
@@ -216,6 +216,6 @@ class SpareReceiver(TransactedReceiver):
         if is_needed_elsewhere and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
             self._pause(SHARE_INTERVAL if sessions.has_shortage else RETRY_INTERVAL)
             self._empty_since = None
-            self._close_consumer()
+            self._drop_consumer()
             with suppress(jpype.JException):
                 self._slot.reset()

@@ -9,7 +9,7 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Message, Session, Worker
-from jmsclient_jvm.receivers.streaming import StreamingReceiver
+from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
 from tests.support.waiting import wait_until
 
 URL = os.environ["JVM_URL"]
@@ -113,8 +113,8 @@ def test_close_policy_controls_delivery_of_buffered_messages_to_listener(connect
 
 
 def test_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
-    sizes, take = [], StreamingReceiver._take
-    monkeypatch.setattr(StreamingReceiver, "_take", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch)))
+    sizes, take = [], ReadAheadReceiver._take
+    monkeypatch.setattr(ReadAheadReceiver, "_take", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch)))
     fill(session, queue, PERSISTENT[-1:])
     worker, seen = Worker(URL), []
 

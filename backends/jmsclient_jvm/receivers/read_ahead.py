@@ -12,18 +12,22 @@ persistent message arrives within a batch:
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from itertools import takewhile
 
 from cachetools import LRUCache
 
-from jmsclient.errors import DestinationPausedError, JmsClientError
+from jmsclient.errors import JmsClientError
 from jmsclient.message import Content
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import JvmContext
-from jmsclient_jvm.receivers.base import CONSUMING_VERBS, MAX_BATCH
-from jmsclient_jvm.receivers.pooled import IDLE_TIMEOUT, PooledReceiver
+from jmsclient_jvm.receivers.base import CONSUMING_VERBS, MAX_BATCH, may_have_taken_message
+from jmsclient_jvm.receivers.consumer_rules import Occasion
+from jmsclient_jvm.receivers.ledger import HOLDING
+from jmsclient_jvm.receivers.pool import IDLE_TIMEOUT, SessionPool
+from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.slot import ConsumerSlot
 
 INITIAL_SINGLE_RECEIVES = 16
@@ -31,23 +35,24 @@ INITIAL_SINGLE_RECEIVES = 16
 SINGLE_RECEIVES_AFTER_PERSISTENT = 100
 
 
-class StreamingReceiver(PooledReceiver):
-    """Receives non-persistent messages in batches. Persistent messages are received one by one, as in `PooledReceiver`.
+class ReadAheadReceiver(SettlingReceiver):
+    """Receives non-persistent messages in batches. Each persistent message keeps a session, as in `PooledReceiver`.
 
     Batches use a second connection if the Java client can prefetch.
     """
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        # Use separate sessions, so that acknowledging a non-persistent message never waits for the commit of a persistent message.
-        self._shares_session = False
+        limit = context.max_sessions if self._source_outlives_consumers else 1
+        self._pool = SessionPool(context, self, self._ledger, self._lock, limit)
         self._may_prefetch = False
-        self._prefetching_slot: ConsumerSlot | None = None
+        self._prefetching: Record | None = None
+        """The session on the second connection. It is closed instead of becoming free."""
         self._has_recent_delivery = False
         """Whether the second connection has delivered a message since the last check for idleness."""
         self._singles_remaining = INITIAL_SINGLE_RECEIVES
         """The number of further non-persistent messages that must arrive before batches begin."""
-        self._mixed_batches: dict[ConsumerSlot, list[Content]] = {}
+        self._mixed_batches: dict[Record, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
         self._accepted: LRUCache[object, bool] = LRUCache(maxsize=10 * MAX_BATCH)
         """The accepted messages of the batches in `_mixed_batches`, until they are committed. Guarded by the lock."""
@@ -67,53 +72,54 @@ class StreamingReceiver(PooledReceiver):
         if self._may_prefetch and self._context.profile.individual_acknowledge:
             self._singles_remaining = 0
 
-    def dispose(self) -> None:
-        for slot in tuple(self._mixed_batches):
+    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        if self._mixed_batches and outcome.verb in CONSUMING_VERBS:
             with self._lock:
-                slot.work.has_releases |= bool(slot.work.unsettled)
-                self._finishing[slot] = self.executor
-            self._finish(slot)
+                for arrival in arrivals:
+                    if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
+                        self._accepted[_identity(arrival.content)] = True
+        super().settle(arrivals, outcome)
+
+    def dispose(self) -> None:
+        self.is_disposed = True
+        for record in tuple(self._mixed_batches):  # roll back here, so that the accepted messages are dropped
+            with self._lock:
+                while record.state is HOLDING:
+                    self._ledger.settle(record, is_consumed=False)
+            self._finish(record)
         self._stop_prefetching()
         super().dispose()
-
-    def _record_outcome(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        if self._mixed_batches and outcome.verb in CONSUMING_VERBS:
-            for arrival in arrivals:
-                if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
-                    self._accepted[_identity(arrival.content)] = True
-        super()._record_outcome(arrivals, outcome)
+        self._pool.closed()
 
     def _can_fetch(self) -> bool:
         # Some clients keep prefetched messages until the commit, so later messages would overtake them.
-        if self._prefetching_slot is not None:
-            return self._prefetching_slot not in self._mixed_batches
-        return super()._can_fetch()
+        if self._prefetching is not None:
+            return self._prefetching not in self._mixed_batches
+        return self._pool.can_take
 
     def _fetch(self) -> None:
-        if not self._singles_remaining and self._may_prefetch and self._prefetching_slot is None:
+        if not self._singles_remaining and self._may_prefetch and self._prefetching is None:
             self._start_prefetching()
-        slot = self._prefetching_slot or self._current or self._next_slot()
-        if slot is None:
+        if (record := self._prefetching or self._pool.take()) is None:
             return
+        slot = record.session
         with slot.lock:
             batch = self._receive_batch(slot, 1 if self._singles_remaining else self._batch_size())
             failure = self._decoder.failure
-            if failure is not None and not isinstance(self._context.translate(failure), DestinationPausedError):
-                raise failure  # the transaction may hold a message that could not be read
+            if failure is not None and may_have_taken_message(self._context.translate(failure)):
+                raise failure
             if not batch:
                 slot.commit()
-                self._close_other_consumers(slot)
+                self._close_other_consumers(record)
             elif batch[-1][0].persistent and not self._was_accepted(batch[-1]):
-                self._suspend_batching(slot, batch)
+                self._suspend_batching(record, batch)
             else:
                 self._singles_remaining = max(0, self._singles_remaining - len(batch))
                 self._has_recent_delivery = True
                 self._take(slot, batch)
 
     def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
-        if slot.consumer is None:
-            slot.consumer = self._create_consumer(slot.session)
-        batch = self._decoder.receive_non_persistent(slot.consumer, limit, acknowledge=slot.acknowledges_individually)
+        batch = self._decoder.receive_non_persistent(self._consumer_of(slot), limit, acknowledge=slot.acknowledges_individually)
         if batch and not slot.is_transacted:
             slot.work.last_message = self._decoder.last_message
         return batch
@@ -122,18 +128,22 @@ class StreamingReceiver(PooledReceiver):
         slot.commit()
         self._deliver_settled(self._without_accepted(batch))
 
-    def _suspend_batching(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+    def _suspend_batching(self, record: Record, batch: list[Received]) -> None:
         """Suspend batching, and deliver a batch whose last message is persistent."""
         self._singles_remaining = SINGLE_RECEIVES_AFTER_PERSISTENT
+        slot = record.session
         if slot.acknowledges_individually:
             self._take(slot, batch[:-1])
             self._stop_prefetching()
             return
         batch = self._without_accepted(batch)
-        if len(batch) > 1 or slot is self._prefetching_slot:
-            self._mixed_batches[slot] = [content for content, _ in batch]
-        self._add_unsettled(slot, len(batch))
-        arrivals = [self._arrival(received, slot) for received in batch]
+        if len(batch) > 1 or record is self._prefetching:
+            self._mixed_batches[record] = [content for content, _ in batch]
+        if record is not self._prefetching:
+            self._pool.advance()
+        self._hold(record, len(batch))
+        self._close_consumer(slot, self._receive_occasion())
+        arrivals = [self._arrival(received, record) for received in batch]
         for arrival in arrivals:
             # Mark every message of the batch as persistent, so that read ahead does not acknowledge it before it is processed.
             arrival.persistent = True
@@ -147,69 +157,67 @@ class StreamingReceiver(PooledReceiver):
     def _without_accepted(self, batch: list[Received]) -> list[Received]:
         return [received for received in batch if not self._was_accepted(received)] if self._accepted else batch
 
-    def _end_work(self, slot: ConsumerSlot) -> None:
-        is_released = slot.work.has_releases
-        super()._end_work(slot)
-        if is_released and slot in self._mixed_batches:
-            self._drop_accepted(slot)
+    def _end_transaction(self, record: Record) -> None:
+        super()._end_transaction(record)
+        if record.has_releases and record in self._mixed_batches:
+            self._drop_accepted(record)
 
-    def _drop_accepted(self, slot: ConsumerSlot) -> None:
+    def _drop_accepted(self, record: Record) -> None:
         """Receive and commit the leading messages of a rolled back batch that the application had already accepted.
 
         Otherwise another consumer would receive those messages again.
         """
+        slot = record.session
         with self._lock:
-            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed_batches[slot])))
+            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed_batches[record])))
         while remaining and (batch := self._receive_batch(slot, remaining)):
             if self._decoder.failure is not None or not all(map(self._was_accepted, batch)):
                 slot.rollback()
                 break
             slot.commit()
             remaining -= len(batch)
-        if self._source_outlives_consumers:
-            slot.close_consumer()
+        self._close_consumer(slot, Occasion.IDLENESS)
 
-    def _reuse(self, slot: ConsumerSlot) -> None:
-        if slot is not self._prefetching_slot:
-            self._mixed_batches.pop(slot, None)
-            super()._reuse(slot)
-            return
-        self._stop_prefetching()
-        with self._lock:
-            del self._finishing[slot], self._mixed_batches[slot]
+    def _reuse(self, record: Record) -> None:
+        if record is self._prefetching:
+            self._stop_prefetching()
+            del self._mixed_batches[record]
+        else:
+            self._mixed_batches.pop(record, None)
+            super()._reuse(record)
+        if self._context.sessions.has_shortage:
+            self._pool.shrink()
 
     def _recover(self, error: JmsClientError) -> None:
         self._singles_remaining = max(self._singles_remaining, INITIAL_SINGLE_RECEIVES)
-        if self._prefetching_slot is not None:
+        if self._prefetching is not None:
             self._stop_prefetching()
         else:
             super()._recover(error)
 
-    def _free_buffered_messages(self) -> None:
-        if self._prefetching_slot is not None and self._prefetching_slot not in self._mixed_batches:
-            self._prefetching_slot.close_consumer()
-        super()._free_buffered_messages()
-
     def _detach(self) -> None:
-        if self._prefetching_slot not in self._mixed_batches:
+        if self._prefetching not in self._mixed_batches:
             self._stop_prefetching()
             super()._detach()
 
     def _start_prefetching(self) -> None:
         self._close_other_consumers(None)
         individual = self._context.profile.individual_acknowledge
-        self._prefetching_slot = slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
+        slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
         if slot is None:
             self._may_prefetch, self._singles_remaining = False, INITIAL_SINGLE_RECEIVES
-        else:
-            self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
+            return
+        with self._lock:
+            self._prefetching = self._ledger.add(slot, time.monotonic())
+            self._ledger.begin_poll(self._prefetching)
+        self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
 
     def _close_prefetching_if_idle(self) -> None:
         """Close an idle second connection, which also frees the messages that the client holds for a stalled application."""
-        slot = self._prefetching_slot
-        if slot is None:
+        record = self._prefetching
+        if record is None:
             return
-        if self._has_recent_delivery or slot in self._mixed_batches:
+        if self._has_recent_delivery or record in self._mixed_batches:
             self._has_recent_delivery = False
             self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
         else:
@@ -217,11 +225,14 @@ class StreamingReceiver(PooledReceiver):
             self._stop_prefetching()
 
     def _stop_prefetching(self) -> None:
-        if (slot := self._prefetching_slot) is not None:
-            slot.close()
+        if (record := self._prefetching) is not None:
+            record.session.close()
             # Clear the attribute only after the close. Otherwise a poll on the main connection could overtake the messages that the
             # Java client had prefetched.
-            self._prefetching_slot = None
+            with self._lock:
+                self._finishing.pop(record, None)
+                self._ledger.remove(record)
+                self._prefetching = None
 
 
 def _identity(content: Content) -> object:

@@ -1,0 +1,146 @@
+"""Records the state of a receiver's JMS sessions, and decides when each commits or rolls back.
+
+JMS settles all messages of a session together. A session therefore commits once all its messages are accepted, and rolls back if
+any of them was released. The ledger has no lock or clock, and never calls Java.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, IntEnum, auto
+from typing import Generic, TypeVar
+
+S = TypeVar("S")
+
+
+class SessionState(IntEnum):
+    """The state of one session."""
+
+    FREE = auto()
+    """The session has no messages and is not being polled."""
+    POLLING = auto()
+    """The session may receive a message at any moment, so it must not commit."""
+    HOLDING = auto()
+    """The session has unsettled messages."""
+    FINISHING = auto()
+    """All messages of the session are settled, and its commit or rollback is due or in progress."""
+    CLOSED = auto()
+
+
+FREE, POLLING, HOLDING, FINISHING, CLOSED = SessionState
+TRANSITIONS = {
+    FREE: (POLLING, CLOSED),
+    POLLING: (FREE, HOLDING, FINISHING, CLOSED),
+    HOLDING: (POLLING, FINISHING, CLOSED),
+    FINISHING: (FREE, CLOSED),
+    CLOSED: (),
+}
+
+
+class Ending(Enum):
+    """The way in which a session's transaction ends."""
+
+    COMMIT = auto()
+    ROLLBACK = auto()
+
+
+class SessionRecord(Generic[S]):
+    """The ledger's entry for one session. Only the ledger changes it."""
+
+    __slots__ = ("accepted", "has_releases", "idle_since", "session", "state", "unsettled")
+
+    def __init__(self, session: S) -> None:
+        self.session = session
+        self.state = FREE
+        self.unsettled = 0
+        self.accepted = 0
+        self.has_releases = False
+        self.idle_since = 0.0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether a commit would affect none of the application's messages."""
+        return not (self.unsettled or self.accepted or self.has_releases)
+
+    @property
+    def ending(self) -> Ending | None:
+        """The way in which the transaction must end, or None if it is empty or has unsettled messages."""
+        if self.unsettled:
+            return None
+        return Ending.ROLLBACK if self.has_releases else Ending.COMMIT if self.accepted else None
+
+
+class SessionLedger(Generic[S]):
+    """The sessions of one receiver. A method that returns an `Ending` has moved the session to FINISHING."""
+
+    def __init__(self) -> None:
+        self.records: list[SessionRecord[S]] = []
+        self.free: list[SessionRecord[S]] = []
+        """The free sessions. The last one was used most recently."""
+
+    def add(self, session: S, now: float) -> SessionRecord[S]:
+        """Record a new, free session."""
+        record = SessionRecord(session)
+        record.idle_since = now
+        self.records.append(record)
+        self.free.append(record)
+        return record
+
+    def begin_poll(self, record: SessionRecord[S]) -> None:
+        """Record that a free or holding session is about to receive."""
+        self._move(record, POLLING)
+
+    def end_poll(self, record: SessionRecord[S], count: int, now: float) -> Ending | None:
+        """Record that a session has stopped receiving, and has `count` more unsettled messages."""
+        record.unsettled += count
+        if record.unsettled:
+            self._move(record, HOLDING)
+            return None
+        if (ending := record.ending) is None:
+            self._move(record, FREE, now)
+        else:
+            self._move(record, FINISHING)
+        return ending
+
+    def settle(self, record: SessionRecord[S], *, is_consumed: bool) -> Ending | None:
+        """Record the outcome of one message. A polling session finishes later, because a commit could consume its next message."""
+        record.unsettled -= 1
+        if is_consumed:
+            record.accepted += 1
+        else:
+            record.has_releases = True
+        if record.unsettled or record.state is not HOLDING:
+            return None
+        self._move(record, FINISHING)
+        return record.ending
+
+    def force_rollback(self, record: SessionRecord[S]) -> None:
+        """Make the transaction end in a rollback, because the session may hold a message that the application never got."""
+        record.has_releases = True
+
+    def end_transaction(self, record: SessionRecord[S], now: float) -> None:
+        """Record that a finishing session has committed or rolled back."""
+        record.accepted, record.has_releases = 0, False
+        self._move(record, FREE, now)
+
+    def remove(self, record: SessionRecord[S]) -> None:
+        """Record that a session is being closed, which returns its messages to the broker. Idempotent."""
+        if record.state is not CLOSED:
+            self._move(record, CLOSED)
+            self.records.remove(record)
+
+    def remove_idle(self, since: float) -> SessionRecord[S] | None:
+        """Remove and return a session that has been free since the time `since`, or None."""
+        if not self.free or self.free[0].idle_since > since:
+            return None
+        record = self.free[0]
+        self.remove(record)
+        return record
+
+    def _move(self, record: SessionRecord[S], state: SessionState, now: float = 0.0) -> None:
+        assert state in TRANSITIONS[record.state], f"a {record.state.name} session cannot become {state.name}"
+        if record.state is FREE:
+            self.free.remove(record)
+        elif state is FREE:
+            record.idle_since = now
+            self.free.append(record)
+        record.state = state
