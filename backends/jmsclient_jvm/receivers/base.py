@@ -256,9 +256,12 @@ class PollingReceiver(Receiver):
             emit("connection", "client_prefetches", text, level=logging.WARNING)
 
     def _resolve(self, session: Any) -> None:
-        self._decoder = MessageDecoder(self._context, self._context.profile.address(self.spec.destination))
         self._source = to_java(self._context, session, self.spec.destination, takes=self._acknowledges_on_arrival)
+        self._decoder = self._create_decoder()
         self._selector = encode_selector(session, self.spec.selector)
+
+    def _create_decoder(self) -> MessageDecoder:
+        return MessageDecoder(self._context, self._context.profile.address(self.spec.destination), self._source)
 
     def _can_use_second_connection(self) -> bool:
         """Return whether read ahead can get the client's prefetch from a second connection."""
