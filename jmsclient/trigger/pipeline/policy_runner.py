@@ -229,7 +229,12 @@ class PolicyRunner:
 
     def _decide_later(self, item: WorkItem, seconds: float) -> None:
         self._in_flight.untrack(item)
-        if self._can_delay() and not self._in_flight.is_ordered(item.arrival):
+        if self._can_delay() and not self._in_flight.is_ordered(item.arrival) and not self._can_wait_for_original(item):
             self._in_flight.queue_settlement(item.arrival, replace(RELEASE, delay=seconds))
         else:
             self._deferred.add(item, seconds)
+
+    def _can_wait_for_original(self, item: WorkItem) -> bool:
+        """Return whether the message's other delivery runs in this trigger, whose end then ends the wait, and there is room."""
+        is_own_run = item.entry is not None and self._in_flight.duplicate_waiters.has_issued(item.entry.token)
+        return is_own_run and len(self._deferred) < self._declaration.window // 2

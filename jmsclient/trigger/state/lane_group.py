@@ -44,9 +44,13 @@ class DuplicateWaiters:
         with self._lock:
             self._lanes = list(filter(lambda lane: lane[0] is not running, self._lanes))
 
+    def has_issued(self, token: str) -> bool:
+        """Return whether this trigger issued the claim token."""
+        return token.startswith(self._token_prefix)
+
     def has_run_ended(self, token: str) -> bool:
         """Return whether this trigger issued the claim token, and the message with that token has left all of its lanes."""
-        if not token.startswith(self._token_prefix):
+        if not self.has_issued(token):
             return False
         for running, claiming in self._lanes:
             # Iterate over a copy, which is made atomically, because the lane may change `running`.
