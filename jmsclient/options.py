@@ -221,9 +221,11 @@ class TriggerOptions:
 
     abandoned: AbandonedPolicy = "ask"
     """The policy for a message whose worker died. With "retry", it runs again as New, without a call to the resolver."""
-    body_check: bool | Callable[[Message], bytes | str] = False
-    """Whether to store a hash of each body in the history. A function selects the content to hash. A message with a known id and a
-    different hash is parked as `id_reused`.
+    body_check: bool | Callable[[Message], bytes | str] | None = None
+    """Whether to store a hash of each body in the history. A known id with a different hash is In Doubt (`id_reused`).
+
+    By default, only messages whose key is their JMSMessageID are checked, and such a message is parked, or dead-lettered without a
+    durable history. True checks every message and applies `in_doubt`. So does a function, which selects the content to hash.
     """
     on_max_deliveries: OnMaxDeliveries = "dead_letter"
     """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. The handler is not called."""
@@ -258,8 +260,8 @@ class TriggerOptions:
 
     def __post_init__(self) -> None:
         check_choice("abandoned", self.abandoned, ("ask", "retry"))
-        if not isinstance(self.body_check, bool) and not callable(self.body_check):
-            raise ConfigurationError(f"body_check={self.body_check!r}: expected True, False or a function of a message")
+        if not isinstance(self.body_check, bool | None) and not callable(self.body_check):
+            raise ConfigurationError(f"body_check={self.body_check!r}: expected True, False, None or a function of a message")
         check_choice("on_max_deliveries", self.on_max_deliveries, ("dead_letter", "acknowledge"))
         check_count("max_abandoned_threads", self.max_abandoned_threads)
         convert_seconds(self, "max_run_time", allow_none=True)

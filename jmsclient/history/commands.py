@@ -259,6 +259,8 @@ class Park(Command):
     reason: str = ""
     delivery_count: int = -1
     owner: str | None = None
+    body_hash: bytes | None = None
+    """The hash to store if there is no entry. The command does not apply to an entry with another hash."""
 
 
 @dataclass(kw_only=True, slots=True)
@@ -334,7 +336,7 @@ class Join(Command):
 
 @dataclass(slots=True)
 class CommandBatch:
-    """One or more commands that differ only in their `ids`, `tokens` and `outgoing` messages."""
+    """One or more commands that differ only in their `ids`, `tokens`, `outgoing` messages and `body_hashes`."""
 
     like: Command
     """The template command."""
@@ -344,6 +346,8 @@ class CommandBatch:
     """Whether the template will be reused, so that a store may cache its encoding."""
     outgoing: list[Sequence[Outgoing]] | None = None
     """The `outgoing` messages of each command, if the commands are completions."""
+    body_hashes: list[bytes] | None = None
+    """The 32-byte `body_hash` of each command, if the commands are claims. `brief` does not apply to another hash."""
 
     @classmethod
     def of(cls, command: Command) -> CommandBatch:
@@ -371,9 +375,8 @@ class CommandBatch:
         Returns:
             A batch of the commands in that range.
         """
-        return CommandBatch(
-            self.like, self.ids[start:end], self.tokens[start:end], self.lasting, self.outgoing and self.outgoing[start:end]
-        )
+        outgoing, hashes = self.outgoing and self.outgoing[start:end], self.body_hashes and self.body_hashes[start:end]
+        return CommandBatch(self.like, self.ids[start:end], self.tokens[start:end], self.lasting, outgoing, hashes)
 
     def commands(self) -> Iterator[Command]:
         """Expand the batch.
@@ -394,6 +397,8 @@ class CommandBatch:
             command.token = token
             if self.outgoing and isinstance(command, Complete):
                 command.outgoing = self.outgoing[index]
+            elif self.body_hashes and isinstance(command, Claim):
+                command.body_hash, command.brief = self.body_hashes[index], False
             yield command
 
 

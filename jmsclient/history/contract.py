@@ -169,6 +169,11 @@ class DocumentHistory(ABC):
             HistoryDataError: The store refuses the data of a command. The other commands may be repeated without it.
         """
 
+    @property
+    def reads_body_hashes(self) -> bool:
+        """Whether `begin` observes `CommandBatch.body_hashes`. If not, each claim with a body hash gets a batch of its own."""
+        return type(self).begin is DocumentHistory.begin
+
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         """Start executing commands, without waiting or raising.
 

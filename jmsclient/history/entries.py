@@ -295,7 +295,7 @@ def _park(stored: StoredEntry | None, command: Park, now: float) -> tuple[Stored
     before = stored.to_entry(now) if stored else None
     if stored is not None and not _may_park(stored, command, now):
         return stored, Reply(done=False, entry=before)
-    parked = stored or _recreated_entry(command, now)
+    parked = stored or replace(_recreated_entry(command, now), body_hash=command.body_hash)
     if parked.state is not State.IN_DOUBT or parked.is_expired_join(now):
         parked = replace(
             parked,
@@ -316,7 +316,7 @@ def _park(stored: StoredEntry | None, command: Park, now: float) -> tuple[Stored
 
 
 def _may_park(stored: StoredEntry, command: Park, now: float) -> bool:
-    if stored.version != VERSION:
+    if stored.version != VERSION or (command.body_hash is not None and stored.body_hash not in (None, command.body_hash)):
         return False
     if stored.state in (State.IN_DOUBT, State.FAILED):
         return True

@@ -26,6 +26,7 @@ from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.origin import Origin, origin_of
 from jmsclient.trigger.execution.dead_letters import PUT_BACK, dead_letter_id
+from jmsclient.trigger.state.work_item import readable_body_hash, separate_id
 
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
@@ -236,10 +237,17 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
         # The entry of a join set's member stays finished, so the parked message gets its own. The set checks its token.
         id_ = stored_id(f"{id_}#{run}")
         (entry,) = history.lookup_many(trigger, [(id_, source)])
+    elif entry is not None and entry.body_hash is not None and run and not entry.is_left_by(run):
+        # A message whose id was reused has run under a separate key (TR-47).
+        separate_key = separate_id(id_, readable_body_hash(message.content)), "id_reused"
+        if (own_entry := history.lookup_many(trigger, [separate_key])[0]) is not None:
+            (id_, source), entry = separate_key, own_entry
     if entry is None or _is_claimable(entry, run):
+        claim = Claim(trigger=trigger, id=id_, source=source, token=token, lease=PARK_LEASE_SECONDS, failed_run=run)
+        claim.body_hash = entry.body_hash if entry else None  # keep the hash, so that a reused id is still detected (TR-47)
         replies = history.exchange(
             [
-                Claim(trigger=trigger, id=id_, source=source, token=token, lease=PARK_LEASE_SECONDS, failed_run=run),
+                claim,
                 Park(trigger=trigger, id=id_, source=source, token=token, envelope=_envelope_to_park(message), reason=PUT_BACK),
             ]
         )

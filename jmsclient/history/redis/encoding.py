@@ -184,7 +184,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
         case Renew() | Abandon():
             return (_microseconds(command.lease),)
         case Park():
-            return command.reason, command.delivery_count, _encode_optional(command.owner), command.envelope
+            owner, body_hash = _encode_optional(command.owner), _encode_optional(command.body_hash)
+            return command.reason, command.delivery_count, owner, command.envelope, body_hash
         case Decide():
             return command.decision, command.by
         case Forget():
@@ -349,19 +350,23 @@ class ScriptCall:
         self._templates: list[EncodedTemplate] = []
         self._entries: list[str | bytes] = []
         self._runs: list[tuple[int, Sequence[str | bytes]]] = []
-        template_numbers: dict[int, int] = {}
+        template_numbers: dict[tuple[int, bool], int] = {}
         for batch in batches:
             command = batch.like
-            number = template_numbers.get(id(command))
+            template_key = id(command), not batch.body_hashes
+            number = template_numbers.get(template_key)
             trigger = self._triggers.setdefault(command.trigger, len(self._triggers) + 1)
             prefix, template = cache.get(batch, keys, trigger)
             tokens: Sequence[str | bytes] = batch.tokens
+            if batch.body_hashes:
+                template = ("claim_hashed", *template[1:])
+                tokens = [body_hash + token.encode() for body_hash, token in zip(batch.body_hashes, batch.tokens, strict=True)]
             if batch.outgoing:
                 self._templates.append(("complete_outbox", *template[1:]))
                 number, tokens = len(self._templates), list(map(_pack_completion, batch.tokens, batch.outgoing))
             elif number is None:
                 self._templates.append(template)
-                number = template_numbers[id(command)] = len(self._templates)
+                number = template_numbers[template_key] = len(self._templates)
             self._runs.append((number, tokens))
             if "".join(batch.ids).isascii():  # the usual case; the client packs str faster than bytes
                 self._entries += [prefix + id_ for id_ in batch.ids]

@@ -18,11 +18,12 @@
 --
 -- Arguments of each verb (see `script_arguments` in encoding.py and the classes in commands.py)
 --   claim     lease, take_over, owner, body hash, decided, may claim after data loss, short reply, a dead letter's run token
+--             The verb claim_hashed has the same arguments, but each command's own body hash precedes its token.
 --   complete  outcome
 --   release   new state or '', lease, reason
 --   renew     lease
 --   abandon   lease
---   park      reason, delivery count, owner, envelope
+--   park      reason, delivery count, owner, envelope, body hash
 --   decide    decision, by
 --   forget    by
 --   join      the slot's prefix, the member's line, members needed, time to wait for them, frame, a dead letter's run token
@@ -255,7 +256,7 @@ local function create_slow_verbs()
 
   function slow_verbs.claim_existing(key, token, template)
     local entry = load(key, token, template)
-    local duration, owner, hash, decided = template[1], optional(template[3]), optional(template[4]), template[5] == '1'
+    local duration, owner, hash, decided = template[1], optional(template[3]), template.hash, template[5] == '1'
     local lease = lease_of(entry, duration, template.ttl)
     if entry.v == VERSION and entry.s == 'processing' and entry.t == token then
       local response = owned_reply(entry, entry_reply(load_previous(key, entry)))
@@ -336,9 +337,9 @@ local function create_slow_verbs()
     return owned_reply(current, before)
   end
 
-  local function may_park(entry, token, reason)
+  local function may_park(entry, token, reason, hash)
     if not entry then return true end
-    if entry.v ~= VERSION then return false end
+    if entry.v ~= VERSION or (hash and entry.h and entry.h ~= hash) then return false end
     if entry.s == 'in_doubt' or entry.s == 'failed' then return true end
     local is_free = entry.t == token or entry.locked <= now or reason == 'in_progress'
     return (entry.s == 'processing' or entry.s == 'retrying') and is_free
@@ -349,8 +350,8 @@ local function create_slow_verbs()
 
   function slow_verbs.park(key, token, template)
     local reason, count, owner, envelope, index = template[1], template[2], optional(template[3]), template[4], template.index
-    local entry = load(key, token, template)
-    if not may_park(entry, token, reason) then return refused_reply(entry) end
+    local entry, hash = load(key, token, template), optional(template[5])
+    if not may_park(entry, token, reason, hash) then return refused_reply(entry) end
     local before = entry_reply(entry)
     local current = ensure_entry(key, entry, token)
     local is_expired_join = current.s == 'in_doubt' and current.k == 'join' and current.locked <= now
@@ -364,7 +365,10 @@ local function create_slow_verbs()
       parked_at = parked_at + 1
       local time = integer_text(parked_at)
       local fields = {'s', 'in_doubt', 'r', reason, 'l', NOW, 'u', NOW, 'y', token, 'e', envelope, 'd', count, 'p', time}
-      if not entry then add_field(fields, 'w', owner) end
+      if not entry then
+        add_field(fields, 'w', owner)
+        add_field(fields, 'h', hash)
+      end
       call('HSET', key, unpack(fields))
       call('PERSIST', key)
       call('ZADD', index, time, key)
@@ -453,14 +457,14 @@ local function get_slow_verbs()
 end
 
 -- The verbs for the common cases. Each takes a key, a token and a template. A template has `index`, `compact`, `ttl`,
--- `cautious`, and the verb's arguments by position.
+-- `cautious`, and the verb's arguments by position. A claim's template also has `hash`, the body hash of the current command.
 local verbs = {}
 
--- Build the fields of a first claim and cache them in the template. The caller fills in the token.
+-- Build the fields of a first claim and cache them in the template. The caller fills in the token and the body hash.
 local function first_claim_fields(template)
   local fields = {'s', 'processing', 't', '', 'l', lease_field(template[1]), 'c', NOW, 'v', VERSION}
   add_field(fields, 'w', optional(template[3]))
-  add_field(fields, 'h', optional(template[4]))
+  add_field(fields, 'h', template.hash)
   template.fields = fields
   return fields
 end
@@ -483,29 +487,41 @@ local function find_absent(from, to)
   for number = from, to do absent[KEYS[number]] = NO_ENTRY end
 end
 
+-- Return whether a completed entry with this body hash gets the short reply.
+local function is_known(template, stored_hash)
+  return template[7] == '1' and (not stored_hash or not template.hash or stored_hash == template.hash)
+end
+
 function verbs.claim(key, token, template)
   local response
-  local values = absent[key] or redis.pcall('HMGET', key, 's', 'v')
+  local values = absent[key] or redis.pcall('HMGET', key, 's', 'v', 'h')
+  local compact_entry = not (values.err or values[1]) and find_compact(key, token, template)
   absent[key] = nil  -- the same call may claim a second copy of the message
   if values[1] == 'completed' and values[2] == VERSION and template[8] == '' then
-    if template[7] == '1' then return 0 end
+    if is_known(template, values[3]) then return 0 end
     response = completed_reply(key)
   elseif values.err or values[1] then
     response = get_slow_verbs().claim_existing(key, token, template)
-  elseif find_compact(key, token, template) then
-    if template[7] == '1' then return 0 end
+  elseif compact_entry then
+    if is_known(template, compact_entry.h) then return 0 end
     response = get_slow_verbs().claim_existing(key, token, template)
   elseif template[5] == '1' or (template.cautious and template[6] ~= '1') then
     response = {0, 0, 0, 1, '', false}
   else
     local fields = template.fields or first_claim_fields(template)
     fields[4] = token
+    if template.hash then fields[#fields] = template.hash end
     call('HSET', key, unpack(fields))
     call('PEXPIRE', key, template.ttl)
     return template.cautious and -now or now
   end
   response[7] = template.cautious and 1 or 0
   return response
+end
+
+function verbs.claim_hashed(key, packed, template)
+  template.hash = string.sub(packed, 1, 32)
+  return verbs.claim(key, string.sub(packed, 33), template)
 end
 
 function verbs.complete(key, token, template)
@@ -579,6 +595,7 @@ for number = 1, tonumber(ARGV[cursor]) do
   local trigger = tonumber(ARGV[cursor + 3])
   template.index, template.compact = KEYS[1 + 2 * trigger], compact_entries[trigger]
   template.ttl = ARGV[cursor + 4]
+  template.hash = verb == 'claim' and optional(template[4])
   template.cautious = now < lost_at + tonumber(template.ttl) * 1000
   templates[number] = template
   cursor = last
@@ -588,7 +605,9 @@ local response_count = 1
 while cursor < #ARGV do
   local template = templates[tonumber(ARGV[cursor + 1])]
   local verb, last = template.verb, cursor + 2 + tonumber(ARGV[cursor + 2])
-  if verb == verbs.claim then find_absent(entries_offset + response_count, entries_offset + response_count + last - cursor - 3) end
+  if verb == verbs.claim or verb == verbs.claim_hashed then
+    find_absent(entries_offset + response_count, entries_offset + response_count + last - cursor - 3)
+  end
   for position = cursor + 3, last do
     responses[response_count + 1] = verb(KEYS[entries_offset + response_count], ARGV[position], template)
     response_count = response_count + 1

@@ -142,6 +142,8 @@ class GrowthCheck:
             command = batch.like
             if isinstance(command, Complete):
                 size = COMPACT_BYTES if compact and command.outcome == "done" else FULL_BYTES
+            elif batch.body_hashes:
+                size = len(batch.body_hashes[0])
             elif isinstance(command, Claim) and command.body_hash:
                 size = len(command.body_hash)
             else:

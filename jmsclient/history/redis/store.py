@@ -162,6 +162,10 @@ class RedisHistory(PagedHistory):
                 reply.token = command.token
         return [reply for (reply,) in replies]
 
+    @property
+    def reads_body_hashes(self) -> bool:
+        return True
+
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         if not asked:
             return super().begin(asked)

@@ -162,6 +162,10 @@ class SqlHistory(PagedHistory):
         self._sweeper.watch(min(command.history_ttl for command in commands))
         return replies
 
+    @property
+    def reads_body_hashes(self) -> bool:
+        return True
+
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         pending_call = super().begin(asked)
         return Sent(lambda: [_share_equal_replies(replies) for replies in pending_call.replies()])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import Any
 
 import pytest
@@ -157,6 +158,32 @@ class EntryChecks:
         entry = history.lookup(TRIGGER, "1")
         assert entry is not None
         assert entry.body_hash == b"\x00\xff1"
+
+    @rule("TR-47")
+    def test_each_claim_of_a_batch_has_its_own_body_hash(self, history: DocumentHistory) -> None:
+        claim, tea, milk = Claim(trigger=TRIGGER, id="", token="", brief=True), b"\0" * 32, b"\xff" * 32
+        begin = history.begin if history.reads_body_hashes else partial(DocumentHistory.begin, history)
+        begin(
+            [
+                CommandBatch(claim, ["1", "2"], ["a", "b"], lasting=True, body_hashes=[tea, milk]),
+                CommandBatch(claim, ["3"], ["c"], lasting=True),
+                CommandBatch(Complete(trigger=TRIGGER, id="", token=""), ["1", "2", "3"], ["a", "b", "c"]),
+            ]
+        ).replies()
+        entries = [history.lookup(TRIGGER, id_) for id_ in "123"]
+        assert [entry and entry.body_hash for entry in entries] == [tea, milk, None]
+        again = CommandBatch(claim, ["1", "2", "3"], ["d", "e", "f"], lasting=True, body_hashes=[tea, tea, tea])
+        (replies,) = begin([again]).replies()
+        assert _done(replies) == [False] * 3
+        assert replies[1].entry is not None
+        assert replies[1].entry.body_hash == milk
+
+    @rule("TR-47")
+    def test_parked_entry_keeps_body_hash_and_refuses_another(self, history: DocumentHistory) -> None:
+        def park(token: str, body_hash: bytes | None) -> bool:
+            return history.exchange([Park(trigger=TRIGGER, id="1", token=token, envelope=b"x", body_hash=body_hash)])[0].done
+
+        assert [park("a", b"1"), park("b", b"2"), park("c", b"1"), park("d", None)] == [True, False, True, True]
 
     def test_claim_records_its_owner(self, history: DocumentHistory) -> None:
         history.exchange([Claim(trigger=TRIGGER, id="1", token="a", owner="host é/7")])

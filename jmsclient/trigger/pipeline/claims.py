@@ -72,6 +72,8 @@ class ClaimBatcher:
             self._id_from = declaration.context.isolate(self._id_from)
         body_check = declaration.options.body_check
         self._body_check = declaration.context.isolate(body_check) if callable(body_check) else body_check
+        self._checks_message_ids = body_check is None
+        self._groups_hashes = declaration.history is not None and declaration.history.reads_body_hashes
         self._has_identity_function = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._has_identity_function or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"
@@ -87,7 +89,7 @@ class ClaimBatcher:
         Consecutive messages are claimed together if they have the same delivery count and the same id source (such as "uuid").
         """
         group: list[WorkItem] = []
-        source, count = None, 0
+        source, count, hashed = None, 0, False
         build_message, new_token, keeps_origin = Message.received, self._new_token, self._declaration.reads_dead_letters
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
@@ -109,13 +111,19 @@ class ClaimBatcher:
                 self._decide_unclaimed(WorkItem(arrival, message, id_, source_of_id, new_token()), checked=needs_check)
                 continue
             item = WorkItem(arrival, message, key[0], key[1], new_token())
-            if self._body_check:
-                self._claim_with_body_hash(item)
-                continue
-            if item.source != source or delivery_count != count or len(group) == MAX_GROUP_SIZE:
+            has_hash = False
+            if self._body_check or (self._checks_message_ids and key[1] == "JMSMessageID"):
+                try:
+                    item.body_hash = body_hash(message, self._body_check or True)
+                    has_hash = True
+                except BaseException as error:  # noqa: BLE001  # the body is unreadable, or the application's `body_check` raised
+                    if self._body_check:  # the default check leaves an unreadable body to the handler, which may not need it
+                        self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
+                        continue
+            if item.source != source or delivery_count != count or has_hash is not hashed or len(group) == MAX_GROUP_SIZE:
                 if group:
                     self._claim_group(group)
-                group, source, count = [], item.source, delivery_count
+                group, source, count, hashed = [], item.source, delivery_count, has_hash
             group.append(item)
         if group:
             self._claim_group(group)
@@ -189,20 +197,8 @@ class ClaimBatcher:
         item.started = self._clock.monotonic()
         self._start((item,))
 
-    def _claim_with_body_hash(self, item: WorkItem) -> None:
-        """Claim a message together with the hash of its body (TR-47)."""
-        try:
-            item.body_hash = body_hash(item.message, self._body_check)
-        except BaseException as error:  # noqa: BLE001  # the body is unreadable, or the application's `body_check` raised
-            self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
-            return
-        self._claim(item)
-
     def _claim(self, item: WorkItem) -> None:
         assert self._context.history is not None
-        if self._history_status.is_bypassed:
-            self._policy_runner.decide_without_history(item)
-            return
         self.waiting[item.token] = item
         command = self._context.commands.claim(item, take_over=self._may_take_over, despite_loss=self._runs_in_doubt)
         self._context.history.add(command, item, lambda item, reply: self._on_reply((item,), reply), self._on_unconfirmed)
@@ -213,6 +209,10 @@ class ClaimBatcher:
         if self._history_status.is_bypassed:
             for item in items:
                 self._policy_runner.decide_without_history(item)
+            return
+        if items[0].body_hash is not None and not self._groups_hashes:
+            for item in items:
+                self._claim(item)
             return
         take_over = self._declaration.runs_abandoned if decided else self._may_take_over
         claims = self._context.commands.claims(items, take_over=take_over, despite_loss=self._runs_in_doubt, decided=decided)

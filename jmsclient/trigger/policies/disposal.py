@@ -25,7 +25,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit, frames_of
 from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
 from jmsclient.history.contract import new_token, stored_id
-from jmsclient.history.entries import Reply, State
+from jmsclient.history.entries import Entry, Reply, State
 from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.message import Content, PropertyValue
 from jmsclient.message.dead_letter import COPY_REFUSED, KEY, ORIGINAL_DESTINATION, DeadLetterRecord, with_changes
@@ -51,7 +51,7 @@ from jmsclient.trigger.state.effects import (
 from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.trigger.state.publication import Outgoing
-from jmsclient.trigger.state.work_item import WorkItem, body_hash
+from jmsclient.trigger.state.work_item import WorkItem, readable_body_hash, separate_id
 
 SEND_RETRY_DELAY = 1.0
 """Seconds before the first retry of a dead letter that could not be sent."""
@@ -287,9 +287,7 @@ class Disposal:
         entry = item.entry
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
-        # The entry belongs to a different message if the id was reused with another body (TR-47).
-        is_other_message = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)
-        return None if is_other_message else entry.token
+        return None if _is_other_message(item, entry) else entry.token
 
     # -- parking in the history (TR-34) --------------------------------------------------------------------------------
 
@@ -301,6 +299,8 @@ class Disposal:
         history = self._declaration.history
         if policy == "park" and history is not None:
             text += " " + in_doubt_text.instructions(history, self._declaration.name, _parked_id(item, reason), reason)
+        if reason == "id_reused" and self._declaration.options.body_check is None:
+            text += " " + in_doubt_text.REUSED_ID_ADVICE
         self._emit("in_doubt", item, level, text, error=error)
 
     def park(
@@ -316,6 +316,10 @@ class Disposal:
         The parked message gets the added `properties`. Any unconfirmed `outgoing` messages are stored with it atomically.
         """
         item.renew_at = None
+        check = self._declaration.options.body_check
+        # A message that bypassed the history needs its hash now, or another message with its id would count as a mere copy.
+        if item.body_hash is None and item.parked is None and (check is True or (check is None and item.source == "JMSMessageID")):
+            item.body_hash = readable_body_hash(item.arrival.content)
         if item.id is None:  # each parked message without an id gets a generated one (TR-32)
             item.id, item.source = f"none:{new_token()}", "made-up"
         elif reason in SEPARATE_KEY_REASONS:
@@ -332,6 +336,9 @@ class Disposal:
             return FinalAction.ACCEPT
         if item.parked is not None:
             return Redeliver(RELEASE)
+        if item.source not in SEPARATE_KEY_REASONS and _is_other_message(item, reply.entry):
+            item.id, item.source = _separate_id(item), "id_reused"
+            return (yield from self.park(item, reason, outgoing, properties=properties))
         return (yield from self._entry_changed(item, reply))
 
     def _envelope_to_park(self, content: Content, added_properties: dict[str, PropertyValue] | None) -> bytes:
@@ -517,16 +524,18 @@ def _stays_without_token(item: WorkItem) -> bool:
 def _parked_id(item: WorkItem, reason: str) -> str | None:
     """Return the id under which the message is parked, or None if it has no id yet."""
     if item.id is not None and reason in SEPARATE_KEY_REASONS and item.source != reason:
-        return stored_id(f"{item.id}#{_digest(item)}")
+        return _separate_id(item)
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
         # A requeued member of a join set needs a separate id, because its own entry is completed and cannot hold a parked message.
         return stored_id(f"{item.id}#{item.failed_run}")
     return item.id
 
 
-def _digest(item: WorkItem) -> str:
-    """Return a short hash of the body, which is equal for all deliveries of a message, so that the message is parked only once."""
-    try:
-        return (item.body_hash or body_hash(item.message)).hex()[:16]
-    except MessageFormatError:
-        return "unreadable"
+def _separate_id(item: WorkItem) -> str:
+    assert item.id is not None
+    return separate_id(item.id, item.body_hash or readable_body_hash(item.arrival.content))
+
+
+def _is_other_message(item: WorkItem, entry: Entry | None) -> bool:
+    """Return whether the entry belongs to a different message, because the id was reused with another body (TR-47)."""
+    return entry is not None and item.body_hash is not None and entry.body_hash not in (None, item.body_hash)

@@ -25,7 +25,7 @@ from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import PUT_BACK, failed_run
-from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, SEND_RETRY_DELAY, Disposal
+from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, SEND_RETRY_DELAY, SEPARATE_KEY_REASONS, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.policies.history_failures import DISPLACED
 from jmsclient.trigger.policies.joins import JoinPolicy
@@ -387,6 +387,9 @@ class DuplicatePolicy:
         # Treat a duplicate of a requeued dead letter alike, because the parked message is about to run.
         stays_parked = reason == "parked" and item.entry is not None and item.entry.reason in ("timeout", PUT_BACK)
         policy = self._declaration.policy if item.parked is None and not stays_parked else "park"
+        # Only an explicit body check follows `in_doubt`, because "run" would repeat a resend whose body has changed (TR-47).
+        if reason == "id_reused" and self._declaration.options.body_check is None:
+            policy = "park" if self._declaration.durable or item.parked is not None else "dead_letter"
         # A message of a join cannot run alone, and its join set already has another message from the same destination.
         if policy == "run" and reason == "join_taken":
             policy = "park"
@@ -413,6 +416,9 @@ class DuplicatePolicy:
     def _entry_changed(self, item: WorkItem, reply: Reply) -> PolicySteps:
         """Decide again on a message that could not be parked because its history entry has changed."""
         decision = self._classify(item, reply)
+        # The message once ran under a separate key, was dead-lettered there, and has been requeued (TR-47, TR-70).
+        if item.source in SEPARATE_KEY_REASONS and item.failed_run is not None and isinstance(decision, New):
+            return (yield from self._claim_again(item))
         runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
         # Park the message directly, because `in_doubt="run"` would run a message that has to be parked.
         if runs_in_progress and isinstance(decision, InProgress):

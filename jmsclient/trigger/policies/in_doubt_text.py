@@ -22,6 +22,10 @@ _CAUSES = {
     "join_expired": "its join set was not complete in time",
     "join_taken": "its join set already has a message from this destination",
 }
+REUSED_ID_ADVICE = (
+    "To run such messages, give each a unique `uuid` property, set `id_from`, "
+    "or declare the trigger with in_doubt='run' and options=TriggerOptions(body_check=True)."
+)
 
 
 def describe(reason: str, policy: str) -> str:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -267,15 +268,18 @@ class HistoryCommands:
         self._templates: dict[tuple[object, ...], Command] = {}
 
     def claims(self, items: Sequence[WorkItem], *, take_over: bool, despite_loss: bool, decided: bool = False) -> CommandBatch:
-        """Return the claims for messages that have the same id source and delivery count, and no body check."""
+        """Return the claims for messages that have the same id source and delivery count. All or none have a body hash."""
         first = items[0]
         cache_key = (first.source, first.arrival.delivery_count, take_over, despite_loss, decided)
         template = self._templates.get(cache_key)
         if template is None:
-            template = self._templates[cache_key] = self.claim(
-                first, take_over=take_over, despite_loss=despite_loss, decided=decided
-            )
-        return _batch_from_template(template, items)
+            claim = self.claim(first, take_over=take_over, despite_loss=despite_loss, decided=decided)
+            template = self._templates[cache_key] = replace(claim, body_hash=None, brief=True)
+        claims = _batch_from_template(template, items)
+        if first.body_hash is not None:
+            hashes: Any = [item.body_hash for item in items]
+            claims.body_hashes = hashes
+        return claims
 
     def claim(self, item: WorkItem, *, take_over: bool, despite_loss: bool, decided: bool = False) -> Claim:
         """Return the claim for one message."""
@@ -313,8 +317,15 @@ class HistoryCommands:
     def park(self, item: WorkItem, reason: str, envelope: bytes) -> Park:
         """Return the command that parks the message in the history, to await a decision."""
         owner = item.entry.owner if item.entry else None
-        count = item.arrival.delivery_count
-        return Park(**self.key(item), history_ttl=self._ttl, envelope=envelope, reason=reason, delivery_count=count, owner=owner)
+        return Park(
+            **self.key(item),
+            history_ttl=self._ttl,
+            envelope=envelope,
+            reason=reason,
+            delivery_count=item.arrival.delivery_count,
+            owner=owner,
+            body_hash=item.body_hash,
+        )
 
     def join(self, item: WorkItem, join: JoinSpec, activation: str, slot: str, envelope: bytes) -> Join:
         """Return the command that stores the message in the join set for `activation`. `slot` names its place in that set."""

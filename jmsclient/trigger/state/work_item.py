@@ -17,7 +17,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.history.commands import Outgoing
 from jmsclient.history.contract import MAX_ID_BYTES, ParkedMessage, stored_id
 from jmsclient.history.entries import Entry
-from jmsclient.message import Content, Message
+from jmsclient.message import Content, Message, MessageKind
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.envelope import encode_body
 from jmsclient.transport.contract import Arrival
@@ -34,6 +34,7 @@ _PLACEHOLDER = re.compile(
       | ID:AMQP_BINARY:(?:(?:00)+|(?:20|09|0A|0D)+)""",
     re.VERBOSE,
 )
+_KIND_PREFIXES = {kind.value: kind.value.encode() + b"\0" for kind in MessageKind}  # keyed by text, because hashing an enum is slow
 
 
 def is_usable_id(text: str) -> bool:
@@ -61,9 +62,23 @@ def history_id(content: Content) -> tuple[str, str] | None:
 def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] = True) -> bytes:
     """Return the SHA-256 hash of the body, or of the data that the function `parts` selects from the message (TR-47)."""
     if isinstance(parts, bool):
-        return hashlib.sha256(message.kind.value.encode() + b"\0" + encode_body(message.content.body())).digest()
+        content = message.content
+        return hashlib.sha256(_KIND_PREFIXES[content.kind._value_] + encode_body(content.body())).digest()
     data = parts(message)
     return hashlib.sha256(data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data).digest()
+
+
+def readable_body_hash(content: Content) -> bytes | None:
+    """Return the hash of the whole body, or None if the body cannot be decoded."""
+    try:
+        return body_hash(Message.received(content, 1))
+    except MessageFormatError:
+        return None
+
+
+def separate_id(id_: str, digest: bytes | None) -> str:
+    """Return the history id for a message whose own id is occupied. It is equal for all deliveries of that message (TR-47)."""
+    return stored_id(f"{id_}#{digest.hex()[:16] if digest else 'unreadable'}")
 
 
 class WorkItem:

@@ -54,7 +54,7 @@ class Application:
             worker.join(sources, config.source, "order", config.expires, **settings)(self._handler.function())
 
     def resolve(self, request: ResolverRequest) -> Status:
-        world, order = self._world, self.orders[order_in(request.id)]
+        world, order = self._world, self.orders[request.message.text if request.source == "JMSMessageID" else order_in(request.id)]
         world.fault_point("resolver", world.scheduler.current.process, order.name)
         if not world.faults_stopped:
             world.scheduler.sleep(world.random.choice((0, 0.05, 60)))

@@ -21,7 +21,7 @@ from tests.scenarios.simulation.broker import SimulatedBroker
 from tests.scenarios.simulation.handler import OUTPUTS
 from tests.scenarios.simulation.history import HistoryServer, SimulatedHistory
 from tests.scenarios.simulation.host import SCHEME, Host
-from tests.scenarios.simulation.orders import Order, order_in
+from tests.scenarios.simulation.orders import Order, parked_order
 from tests.scenarios.simulation.world import World
 
 
@@ -73,9 +73,14 @@ class Deployment:
         """Build the message for an order. With `id_from`, only the business key identifies a repeated order."""
         uuid = f"{order.name} {source.name}" if self.application.config.is_set_join else order.name
         properties = {"order": order.name, "source": source.name, "customer": order.customer, "JMSXGroupID": order.customer}
-        message = Message(order.name, properties=properties if self.application.config.id_from else {**properties, "uuid": uuid})
-        now = self.world.servers.wall_ahead
-        return build_content(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
+        config, message_id = self.application.config, self._ids.next()
+        if config.message_ids != "uuid":
+            number = int(order.name[1:])
+            message_id = f"ID:{(number + 1) // 2 if config.message_ids == 'reused' else number}"
+        elif not config.id_from:
+            properties["uuid"] = uuid
+        message, now = Message(order.name, properties=properties), self.world.servers.wall_ahead
+        return build_content(message, destination=source, message_id=message_id, now=now, persistent=order.persistent)
 
     def decide_parked(self) -> None:
         """Resolve every parked In Doubt message, as an operator would (TR-34)."""
@@ -85,7 +90,7 @@ class Deployment:
                 self.sent_again.update(content.body() for _, content in stored)
                 send_again(self.history.store, parked, "operator")
                 continue
-            status = self.application.decide(self.application.orders[order_in(parked.id)])
+            status = self.application.decide(self.application.orders[parked_order(parked)])
             with suppress(IllegalStateError):  # a late `complete` has settled it
                 self.history.store.decide(TRIGGER, parked.id, status, "operator", source=parked.source)
 

@@ -33,7 +33,7 @@ from jmsclient.message.envelope import decode
 from tests.scenarios.simulation.application import TRIGGER
 from tests.scenarios.simulation.middleware import Call
 from tests.scenarios.simulation.network import Pipe
-from tests.scenarios.simulation.orders import order_in
+from tests.scenarios.simulation.orders import order_in, parked_order
 from tests.scenarios.simulation.scheduler import Process, SimpleQueue
 from tests.scenarios.simulation.world import World
 
@@ -60,7 +60,7 @@ class HistoryServer:
     @property
     def parked(self) -> set[str]:
         """The orders that wait for an operator."""
-        return {order_in(parked.id) for parked in self.store.in_doubt()}
+        return {parked_order(parked) for parked in self.store.in_doubt()}
 
     @property
     def decided(self) -> list[str]:
@@ -77,7 +77,7 @@ class HistoryServer:
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
         records += self.store.outbox.delayed(TRIGGER, NO_LIMIT)
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
-        self.forgotten |= {order_in(stored.copy.id) for stored in self._parked_records()}
+        self.forgotten |= {parked_order(stored.copy) for stored in self._parked_records()}
         positions = self.store.outbox._positions  # on Redis they follow the clock
         self.store = MemoryHistory()
         self.store.outbox._positions = positions
@@ -89,7 +89,7 @@ class HistoryServer:
         (reply,) = self.store.exchange([command])
         # A dead letter that is retried through the history is parked with a decision. A duplicate only adds its copy to that entry.
         if reply.done and isinstance(command, Park) and not (reply.entry and reply.entry.decision == "new"):
-            self.ever_parked.add(order_in(command.id))
+            self.ever_parked.add(parked_order(command))
         return reply
 
     def complete_all(self, completions: Sequence[Complete]) -> bool:

@@ -92,6 +92,7 @@ class FinalState:
         rolled_back_with_another = config.transacted and any(other.oversized for run in order.runs for other in run.call)
         return (
             not self.faults <= HARMLESS_FAULTS | REFUSAL_FAULTS
+            or config.message_ids == "reused"
             or (config.handler in ("plain", "decorated") and self.outlasted(order, config.timeout))
             or self.outlasted(order, config.max_run_time)
             or (config.in_progress == "in_doubt" and self.copies(order) > 1)
@@ -106,12 +107,20 @@ class FinalState:
             or (config.is_set_join and order.has_failed and config.on_error == "redeliver")  # the broker no longer has the set
         )
 
+    def may_have_entry_without_hash(self) -> bool:
+        """Return whether a run may have created its entry without a claim. A reused id then counts as a Duplicate (TR-47)."""
+        config = self.config
+        is_delayed = bool(self.faults & DELAY_FAULTS)
+        runs_unclaimed = config.history_unavailable in ("run", "resolver") or config.in_doubt == "run"
+        return bool(self.deployment.history.losses) or config.history_ttl < 86400 or (is_delayed and runs_unclaimed)
+
     def may_be_dropped(self, order: Order) -> bool:
         """Return whether a setting allows the order to be dropped."""
         config, closed = self.config, bool(self.faults & CLOSE_FAULTS)
         released = order.has_failed and (config.on_error == "redeliver" or config.on_retry_failure == "suspend")
         return (
             order.suppressed
+            or (config.message_ids == "reused" and self.may_have_entry_without_hash())
             or (config.on_error == "acknowledge" and (order.has_failed or self.refusal_fails_transaction()))
             or (config.in_doubt == "acknowledge" and self.may_be_in_doubt(order))
             or (config.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > config.max_deliveries)

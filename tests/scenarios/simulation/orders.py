@@ -6,6 +6,8 @@ import math
 import re
 from dataclasses import dataclass, field
 
+from jmsclient.history import Park, ParkedMessage
+from jmsclient.message.envelope import decode
 from tests.scenarios.simulation.scheduler import Process
 
 
@@ -51,3 +53,8 @@ class Order:
 def order_in(text: str) -> str:
     """Return the name of the order in a history id or a run's name."""
     return re.search(r"\bo\d+", text)[0]
+
+
+def parked_order(parked: ParkedMessage | Park) -> str:
+    """Return the name of a parked order. A message id does not show it, because two orders may share one."""
+    return decode(parked.envelope).body() if parked.id.startswith("ID:") else order_in(parked.id)

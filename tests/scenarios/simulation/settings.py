@@ -60,7 +60,8 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "on_loop": (0.7, False, (True,)),
     "on_commit": (0.3, False, (True,)),
     "abandoned": (0.05, "ask", ("retry",)),
-    "body_check": (0.1, False, (True,)),
+    "message_ids": (0.25, "uuid", ("unique", "reused", "reused")),
+    "body_check": (0.15, None, (True, True, False)),
     "on_max_deliveries": (0.3, "dead_letter", ("acknowledge",)),
     "max_run_time": (0.05, None, (3.0,)),
     "resolver_timeout": (0.1, 3.0, (30.0,)),
@@ -76,7 +77,8 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
 Each feature is rare, because many features at once would hide each other's bugs. `sends` is the number of messages per queue.
 `oversized` is the fraction of runs whose messages the broker refuses permanently. With `on_commit`, a commit callback sends the
 messages. `delivery_delay` applies to the messages that go through an outbox. With `on_loop`, an async handler's history transaction
-begins and ends on its event loop instead of on a thread.
+begins and ends on its event loop instead of on a thread. Unless `message_ids` is "uuid", the message id is the key. With
+"reused", two orders share each id.
 """
 
 EXEMPT = {
@@ -129,6 +131,10 @@ def _fit_history(config: SimpleNamespace) -> None:
     if not config.history:
         config.id_from = None
         config.in_doubt = config.in_doubt.replace("park", "dead_letter")
+    if config.id_from or config.is_set_join:
+        config.message_ids = "uuid"
+    elif config.message_ids == "reused" and config.body_check is False:
+        config.message_ids = "unique"
     config.resolver |= config.history_unavailable == "resolver"
     config.outbox &= config.history and not config.transacted and config.history_unavailable in ("suspend", "in_doubt")
 

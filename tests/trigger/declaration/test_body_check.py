@@ -5,6 +5,7 @@ version (TR-47, TR-34).
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,10 @@ import pytest
 
 from jmsclient import ConfigurationError, Message, Status, TriggerOptions, Worker
 from jmsclient.history import Claim, DocumentHistory, State, open_history
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.envelope import decode
+from jmsclient.operations.dead_letters import park_for_trigger
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
@@ -144,3 +149,93 @@ def test_redelivery_of_an_in_doubt_message_counts_towards_the_delivery_limit(bac
 def test_invalid_body_check_value_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="body_check"):
         TriggerOptions(body_check="sha256")  # type: ignore[arg-type]
+
+
+def run_with_one_message_id(backend: ScriptedBackend, history: Any, bodies: list[str], **settings: Any) -> list[str]:
+    """Deliver messages that share a message id, and return the bodies that ran."""
+    ran: list[str] = []
+    worker = Worker(backend.url, history=history)
+
+    def book(body: str) -> None:
+        ran.append(body)
+
+    def book_all(bodies: list[str]) -> None:
+        ran.extend(bodies)
+
+    worker.trigger(Q, error_destination="errors", **settings)(book_all if "batch" in settings else book)
+    with worker:
+        backend.deliver(Q, [Message(body, properties={ORIGINAL_ID: "ID:17"}) for body in bodies])
+        wait_until(lambda: verbs(backend).count(Verb.ACCEPT) == len(bodies))
+    return ran
+
+
+@pytest.mark.rule("TR-47")
+@pytest.mark.parametrize("settings", [{}, {"batch": 5}, {"in_doubt": "run"}, {"in_doubt": "acknowledge"}])
+def test_reused_message_id_is_parked_by_default(backend: ScriptedBackend, history: DocumentHistory, settings: Any) -> None:
+    bodies = ["tea", "coffee"] if "batch" in settings else ["tea", "coffee", "tea"]
+    assert run_with_one_message_id(backend, history, bodies, **settings) == ["tea"]
+    assert [(each.reason, decode(each.envelope).body()) for each in history.in_doubt(Q)] == [("id_reused", "coffee")]
+
+
+@pytest.mark.rule("TR-47")
+def test_reused_message_id_is_dead_lettered_without_durable_history(
+    backend: ScriptedBackend, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert run_with_one_message_id(backend, open_history("memory:"), ["tea", "coffee"], in_doubt="run") == ["tea"]
+    assert "Policy: dead_letter. To run such messages" in caplog.text
+
+
+@pytest.mark.rule("TR-47")
+@pytest.mark.parametrize(("body_check", "expected"), [(True, ["tea", "coffee"]), (False, ["tea"])])
+def test_explicit_body_check_replaces_the_default(
+    backend: ScriptedBackend, history: DocumentHistory, body_check: bool, expected: list[str]
+) -> None:
+    options = TriggerOptions(body_check=body_check)
+    assert run_with_one_message_id(backend, history, ["tea", "coffee"], in_doubt="run", options=options) == expected
+    assert history.in_doubt(Q) == []
+
+
+@pytest.mark.rule("TR-47")
+def test_default_check_ignores_entry_without_hash(backend: ScriptedBackend, history: DocumentHistory) -> None:
+    history.complete(Q, "ID:17", token="older")
+    assert run_with_one_message_id(backend, history, ["tea"]) == []
+    assert history.in_doubt(Q) == []
+
+
+@pytest.mark.rule("TR-47")
+def test_history_that_ignores_batched_hashes_gets_single_claims(backend: ScriptedBackend, caplog: pytest.LogCaptureFixture) -> None:
+    class OlderHistory(MemoryHistory):
+        def begin(self, asked: Any) -> Any:
+            return super().begin([replace(batch, body_hashes=None) for batch in asked])
+
+    assert run_with_one_message_id(backend, OlderHistory(), ["tea", "coffee"]) == ["tea"]
+    assert "id_reused" in caplog.text
+
+
+@pytest.mark.rule("TR-47", "TR-70")
+@pytest.mark.parametrize("through", ["broker", "history"])
+def test_dead_letter_of_message_with_reused_id_runs_when_requeued(
+    backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch, through: str
+) -> None:
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 0.03)
+    ran: list[str] = []
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(Q, error_destination="errors")
+    def book(body: str) -> None:
+        ran.append(body)
+        if len(ran) == 2:
+            raise KeyError(body)
+
+    with worker:
+        backend.deliver(Q, [Message(body, properties={ORIGINAL_ID: "ID:17"}) for body in ("tea", "coffee")])
+        wait_until(lambda: history.in_doubt(Q))
+        history.decide(Q, history.in_doubt(Q)[0].id, Status.NEW, "ada")
+        wait_until(lambda: backend.waiting("errors") and not history.decided(Q))
+        (letter,) = backend.waiting("errors")
+        if through == "broker":
+            backend.deliver(Q, letter)
+        else:
+            wait_until(lambda: park_for_trigger(history, Message.received(letter, 1), "ada") is None)
+        wait_until(lambda: len(ran) == 3)
+    assert ran == ["tea", "coffee", "coffee"]

@@ -30,9 +30,9 @@ LOCK = _LOCK.format("")
 _UPSERT = f"""INSERT INTO jmsclient_entries AS e (namespace, trigger_id, source, id, state, token, fencing_token, lease_until,
         attempt, started_at, updated_at, expires_at, outcome, owner, body_hash, copies, version)
     SELECT namespace, trigger, source, unnest(ids), state, unnest(tokens), trunc(now * 1000000), now + lease,
-        1, now, now, now + ttl, outcome, owner, decode(hash, 'hex'), 0, {VERSION}
+        1, now, now, now + ttl, outcome, owner, decode(unnest(hashes), 'hex'), 0, {VERSION}
     FROM (SELECT date_part('epoch', clock_timestamp()) + {{}} AS now {{}}) AS clock, json_to_recordset(?) AS batch (namespace text,
-        trigger text, source text, state text, lease float8, ttl float8, outcome text, owner text, hash text,
+        trigger text, source text, state text, lease float8, ttl float8, outcome text, owner text, hashes text[],
         ids text[], tokens text[])
     ON CONFLICT (namespace, trigger_id, source, id) DO UPDATE SET state = 'completed', outcome = excluded.outcome,
         made_over = NULL, lease_until = excluded.lease_until, updated_at = excluded.updated_at, expires_at = excluded.expires_at
@@ -123,17 +123,17 @@ def escape(text: str) -> str:
 
 
 def _shared_values(command: Command) -> tuple[Any, ...] | None:
-    """Return the upsert's values for `command`, other than its id and token, or None if the upsert cannot perform it."""
+    """Return the upsert's values for `command`, except its id, token and body hash, or None if it cannot perform it."""
     if isinstance(command, Claim) and not command.decided:
-        body_hash = None if command.body_hash is None else command.body_hash.hex()
-        return command.trigger, command.source, "processing", command.lease, command.history_ttl, None, command.owner, body_hash
+        return command.trigger, command.source, "processing", command.lease, command.history_ttl, None, command.owner
     if isinstance(command, Complete) and command.outcome != "joined":
-        return command.trigger, command.source, "completed", 0.0, command.history_ttl, command.outcome, None, None
+        return command.trigger, command.source, "completed", 0.0, command.history_ttl, command.outcome, None
     return None
 
 
 def _batch_as_json_record(namespace: str, shared: tuple[Any, ...], commands: Sequence[Command]) -> dict[str, Any]:
-    trigger, source, state, lease, ttl, outcome, owner, body_hash = shared
+    trigger, source, state, lease, ttl, outcome, owner = shared
+    hashes = [getattr(command, "body_hash", None) for command in commands] if state == "processing" else []
     return {
         "namespace": escape(namespace),
         "trigger": escape(trigger),
@@ -143,7 +143,7 @@ def _batch_as_json_record(namespace: str, shared: tuple[Any, ...], commands: Seq
         "ttl": str(ttl),
         "outcome": outcome,
         "owner": owner,
-        "hash": body_hash,
+        "hashes": [None if body_hash is None else body_hash.hex() for body_hash in hashes],  # `unnest` pads a shorter array
         "ids": [escape(command.id) for command in commands],
         "tokens": [command.token for command in commands],
     }
