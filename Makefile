@@ -32,7 +32,7 @@ ARGS ?=
 # Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
 
-.PHONY: help setup demo test check lint docs bench chaos simulate jar format clean
+.PHONY: help setup demo test check lint docs bench chaos simulate jar support-jar format clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 10
@@ -90,6 +90,12 @@ simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnigh
 jar:  ## rebuild the JVM backend's reader.jar; needs a JDK
 	cd backends/jmsclient_jvm/java && javac --release 11 -d build *.java && \
 		jar --create --no-manifest --file reader.jar *.java -C build . && rm -r build
+
+support-jar:  ## rebuild the JVM backend's support.jar; needs a JDK and Maven
+	cd backends/jmsclient_jvm/java/support && \
+		mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy -Dartifact=org.slf4j:slf4j-api:2.0.16 -DoutputDirectory=lib && \
+		javac --release 11 -cp 'lib/*' -d build *.java && \
+		jar --create --no-manifest --file ../support.jar *.java META-INF -C build . && rm -r build lib
 
 format: $(STAMP)  ## format the code and apply lint fixes
 	$(BIN)/ruff check --fix --quiet || true

@@ -71,6 +71,7 @@ class SettingDefinition:
 SETTINGS = {
     "url": SettingDefinition(secret=True),
     "password": SettingDefinition(secret=True),
+    "client_id": SettingDefinition(),
     "history": SettingDefinition(secret=True),
     "namespace": SettingDefinition(default="default"),
     "concurrency": SettingDefinition(parse=_parse_count, default=1),
@@ -244,6 +245,8 @@ def _values_of(path: Path) -> dict[str, str]:
     if isinstance(table.get("connection"), dict):
         if "url" in table or "url_file" in table:
             raise ConfigurationError(f"{path} has both a url and a [connection] table: move the url into the table")
+        if "client_id" in table["connection"]:
+            raise ConfigurationError(f"client_id in {path} is a general setting: move it above the [connection] table")
         table["url"] = _connection_url(table.pop("connection"), path)
     for key, value in table.items():
         if key not in KEYS:
@@ -259,11 +262,12 @@ def _connection_url(table: Mapping[str, object], path: Path) -> str:
     """Build a URL from the `[connection]` table. Keys other than `url`, `username` and `password` become its parameters."""
     values = dict(_flattened(table, path))
     url = values.pop("url", "jvm://")
+    is_token_login = url.lower().startswith("ibmmq:") and (values.get("username") == "" or bool(values.get("password")))
     credentials = [quote(values.pop(key, ""), safe="") for key in ("username", "password")]
-    if any(credentials):
-        if not credentials[0] or not re.fullmatch(r"[\w+.-]+://[^@]*", url):
+    if any(credentials) or (is_token_login and "@" not in url):
+        if not (credentials[0] or is_token_login) or not re.fullmatch(r"[\w+.-]+://[^@]*", url):
             raise ConfigurationError(f"[connection] in {path}: credentials need a username, and a url scheme://host without a user")
-        url = url.replace("://", f"://{':'.join(filter(None, credentials))}@", 1)
+        url = url.replace("://", f"://{':'.join(credentials).removesuffix(':')}@", 1)
     query = "&".join(f"{quote(key)}={quote(value)}" for key, value in values.items())
     return url + ("&" if "?" in url.rpartition(")")[2] else "?") + query if query else url
 

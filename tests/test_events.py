@@ -65,6 +65,7 @@ def test_library_gets_loggers_only_through_events_module() -> None:
         "jmsclient/events.py",
         "jmsclient/testing/fixture/crash_search.py",
     }  # crash_search.py silences the loggers temporarily
+    allowed.add("backends/jmsclient_jvm/client_log.py")  # calls the method of that name in Java
     allowed.add("jmsclient/cli/logs.py")  # applies --log-level to the library's loggers
     allowed.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
     actual = {

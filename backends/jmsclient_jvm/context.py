@@ -23,6 +23,7 @@ from jmsclient.errors import (
 )
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.client_log import hide_in_log
 from jmsclient_jvm.errors import describe, find_secrets, standard_error, without_secrets
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
@@ -30,6 +31,7 @@ from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.runtime import attach_thread, detach_thread
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
+from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
 
 TRANSACTED, AUTO, CLIENT = 0, 1, 2
 """The JMS session modes."""
@@ -44,7 +46,7 @@ class JvmContext:
         self.profile = profile_for_scheme(endpoint.scheme)
         if type(self.profile) is Profile and endpoint.address.strip("/"):
             raise ConfigurationError("a jvm: URL takes no host; give the address as a set.PROPERTY or jndi.PROPERTY parameter")
-        parameters = self.profile.parameters(endpoint)
+        self._parameters = parameters = self.profile.parameters(endpoint)
         self.settings = parse_settings(parameters)
         self.connection: Any = None
         self.naming: Any = None
@@ -56,6 +58,7 @@ class JvmContext:
         self.dependents: set[Any] = set()
         """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
+        hide_in_log(self, self._secrets)
         self._on_lost = on_lost
         # The first call of `end` acquires this lock and never releases it, so the connection ends only once.
         self._ended = threading.Lock()
@@ -63,6 +66,8 @@ class JvmContext:
     def connect(self) -> None:
         """Open and start the Java connection. Raises Java exceptions."""
         settings, endpoint = self.settings, self.endpoint
+        if settings.jndi:  # the naming service gets the password first
+            self._check_clear_text(plain_hosts(self._parameters))
         self.naming = open_naming(settings.jndi)
         self.factory = factory = create_factory(settings.factory, self.naming)
         self.api = api_package(factory)
@@ -70,6 +75,8 @@ class JvmContext:
         if type(self.profile) is Profile and settings.detects_profile:
             self.profile = profile_for_factory(class_names(factory))
         configure_factory(factory, self.profile, settings.properties)
+        self.profile.secure(factory, endpoint)
+        self._check_clear_text(self.profile.plain_hosts(factory, self._parameters))
         self.prefetches = self.profile.prefetches(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
@@ -82,9 +89,25 @@ class JvmContext:
         if not self.has_transactions:
             self.create_session(CLIENT).close()
 
+    def _check_clear_text(self, hosts: list[str]) -> None:
+        """Warn if a password would reach one of these hosts, which are used without TLS."""
+        has_password = any(self.profile.credentials(self.endpoint)[1:]) or any(
+            value and name.lower().endswith(("password", "credentials")) and "store" not in name.lower()
+            for name, value in self._parameters.items()
+        )
+        if has_password and not self.settings.insecure_plain:
+            warn_of_clear_text(str(self.endpoint), hosts, self.profile.tls_advice)
+
+    def connect_error(self, error: Exception) -> JmsClientError:
+        """Translate an exception of `connect`."""
+        translated = self.translate(error)
+        if isinstance(error, jpype.JException):
+            with suppress(jpype.JException):
+                return self.profile.connect_error(error, translated, self.endpoint)
+        return translated
+
     def _create_connection(self, factory: Any) -> Any:
-        endpoint = self.endpoint
-        credentials = () if endpoint.username is None else (endpoint.username, endpoint.password or "")
+        credentials = self.profile.credentials(self.endpoint)
         # Casts to the JMS interfaces hide vendor overloads, which would make a None argument ambiguous.
         return self.api.Connection @ (self.api.ConnectionFactory @ factory).createConnection(*credentials)
 
@@ -128,6 +151,7 @@ class JvmContext:
         if identity_hash(factory) == identity_hash(self.factory):
             return None
         configure_factory(factory, self.profile, self.settings.properties, prefetch=True)
+        self.profile.secure(factory, self.endpoint)
         return factory if self.profile.prefetches(factory) else None
 
     def connect_prefetching(self) -> Any:

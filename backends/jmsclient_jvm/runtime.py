@@ -9,7 +9,9 @@ import shlex
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import jpype
 import jpype.config
@@ -17,11 +19,13 @@ import jpype.config
 from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient.system.exit_hooks import at_exit
 from jmsclient.system.fork import after_fork
+from jmsclient_jvm.client_log import forward_client_log
 from jmsclient_jvm.errors import MissingRequirementError
 from jmsclient_jvm.requirements import NO_CLASSPATH, find_jvm_library
 
 OPTIONS_VARIABLE = "JMSCLIENT_JVM_OPTIONS"
 READER_JAR = str(Path(__file__).with_name("java") / "reader.jar")
+SUPPORT_JAR = str(Path(__file__).with_name("java") / "support.jar")
 _IBM_LOG_SETTINGS = ("com.ibm.msg.client.commonservices.log.", "com.ibm.msg.client.config.location")
 
 _lock = threading.Lock()
@@ -64,7 +68,7 @@ def detach_thread() -> None:
 
 
 def _extend_classpath(classpath: Sequence[str]) -> None:
-    for path in (*classpath, READER_JAR):
+    for path in (*classpath, READER_JAR, SUPPORT_JAR):
         jpype.addClassPath(path)
 
 
@@ -81,11 +85,12 @@ def _launch(classpath: Sequence[str]) -> None:
         if not any(option.endswith("GC") for option in (*options, *os.environ.get("JAVA_TOOL_OPTIONS", "").split())):
             options.insert(0, "-XX:+UseSerialGC")
         options[:0] = ["-Xrs", "-Xms32m", "-XX:-UsePerfData"]  # -Xrs leaves SIGTERM and SIGINT to Python
-        options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # suppress the warning that the client has no logger
-        jpype.startJVM(*options, jvmpath=library, classpath=[*classpath, READER_JAR], interrupt=True, convertStrings=True)
+        options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # suppress the warning if the user has an SLF4J provider too
+        jars = [*classpath, READER_JAR, SUPPORT_JAR]
+        jpype.startJVM(*options, jvmpath=library, classpath=jars, interrupt=True, convertStrings=True)
     except (OSError, RuntimeError, ValueError) as error:
         raise ConfigurationError(f"Java did not start: {describe_error(error)}; check JAVA_HOME and {OPTIONS_VARIABLE}") from error
-    at_exit(_stop_callbacks, last=True)
+    at_exit(partial(_stop_callbacks, forward_client_log()), last=True)
     system = jpype.JClass("java.lang.System")
     system.setOut(system.err)  # a client's log must not mix with the output of a command
 
@@ -97,9 +102,14 @@ def _disable_ibm_log() -> None:
         properties.setProperty("com.ibm.msg.client.commonservices.log.status", "OFF")
 
 
-def _stop_callbacks() -> None:
-    """Stop JPype's thread that frees Python objects. That thread would abort the process by taking the GIL during finalization."""
+def _stop_callbacks(log_handler: Any) -> None:
+    """Stop the clients' log, and JPype's thread that frees Python objects.
+
+    Either would abort the process by taking the GIL during finalization.
+    """
     if _owner_pid == os.getpid():
+        if log_handler is not None:
+            log_handler.close()
         _remove_gc_hook()
         # JPype stops this thread only when it destroys the JVM. Its class is not public API, so ignore a missing class or method.
         with suppress(TypeError, AttributeError):

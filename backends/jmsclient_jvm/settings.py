@@ -13,7 +13,22 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.errors import MissingRequirementError
 
-PARAMETERS = ("classpath", "factory", "transactions", "sessions", "poll_interval", "timed_receive", "profile")
+PARAMETERS = (
+    "classpath",
+    "factory",
+    "transactions",
+    "sessions",
+    "poll_interval",
+    "timed_receive",
+    "profile",
+    "insecure_plain",
+    "obey_defreada",
+)
+_TLS_NAME = re.compile(r"(?i)tls|ssl|store|cert|^ca_?file|^key_|verify")
+_TLS_ADVICE = (
+    "for TLS, artemis:, openwire: and ibmmq: URLs take tls=yes, and PEM files as ca_file, cert_file and key_file. "
+    "Other clients take their own TLS address, such as t3s:, nsps: or emss:, and Java's javax.net.ssl options"
+)
 _CLASSPATH_ENTRY = re.compile(r"\s*(?:[A-Za-z]:(?=[/\\]))?[^,;:]+")
 
 
@@ -30,15 +45,18 @@ class JvmSettings:
     poll_interval: float | None
     timed_receive: bool
     detects_profile: bool
+    insecure_plain: bool
 
 
 def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
     """Return the settings for these URL parameters. Raises ConfigurationError."""
     for name in parameters:
         if name not in PARAMETERS and not name.startswith(("set.", "jndi.")):
-            raise ConfigurationError(f"unknown URL parameter {name!r}; use {', '.join(PARAMETERS)}, set.PROPERTY or jndi.PROPERTY")
+            advice = f"use {', '.join(PARAMETERS)}, set.PROPERTY or jndi.PROPERTY"
+            raise ConfigurationError(f"unknown URL parameter {name!r}; {_TLS_ADVICE if _TLS_NAME.search(name) else advice}")
     if not parameters.get("factory"):
         raise ConfigurationError("the URL names no connection factory; add factory= with a class, a JNDI name or module:function")
+    obeys_defreada(parameters)  # refuse a bad value now, although only IBM MQ's profile reads it
     url_parameters = UrlParameters(parameters, hide_values=True)
     return JvmSettings(
         factory=parameters["factory"],
@@ -49,8 +67,14 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
         poll_interval=url_parameters.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
         timed_receive=url_parameters.boolean("timed_receive", default=True),
         detects_profile=url_parameters.choice("profile", default=True, choices={"auto": True, "none": False}),
+        insecure_plain=url_parameters.boolean("insecure_plain", default=False),
         classpath=expand_classpath(classpath_text(parameters)),
     )
+
+
+def obeys_defreada(parameters: Mapping[str, str]) -> bool:
+    """Return whether a queue's DEFREADA(YES) may turn read ahead on. Raises ConfigurationError."""
+    return UrlParameters(parameters, hide_values=True).boolean("obey_defreada", default=False)
 
 
 def classpath_text(parameters: Mapping[str, str]) -> str:

@@ -13,10 +13,11 @@ from typing import Any, TypeVar
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.destination import Destination, display_name
-from jmsclient.errors import ConnectionLostError, ResourceAllocationError, UnsupportedFeatureError
+from jmsclient.destination import Destination, Queue, TemporaryQueue, display_name
+from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError, UnsupportedFeatureError
+from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Endpoint, Peer, Transport, TransportListener, TransportSession
+from jmsclient.transport.contract import Endpoint, Peer, QueueReadAhead, Transport, TransportListener, TransportSession
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.runtime import attach_thread, detach_thread, start_jvm
@@ -39,6 +40,7 @@ class JvmTransport(Transport):
         self._ended: SignalSafeFuture[Exception | None] = SignalSafeFuture(endpoint.clock)
         self.context = JvmContext(endpoint, self._ended.set_result)
         self._sessions: set[JvmSession] = set()
+        self._read_ahead_by_route: dict[str, QueueReadAhead | None] = {}
         self._temporaries = TemporaryDestinations(self.context)
         connected: SignalSafeFuture[None] = SignalSafeFuture(endpoint.clock)
         self._thread = JavaThread("connection", lambda: self._run(connected), self._end)
@@ -47,7 +49,7 @@ class JvmTransport(Transport):
         try:
             self._thread.start()
             if not connected.wait_until(deadline):
-                advice = "check the broker's address, or raise request_timeout if Java starts slowly"
+                advice = self.context.profile.timeout_advice
                 raise ConnectionLostError(f"{endpoint}: the Java client did not connect in time; {advice}")
             connected.wait(None)
         except BaseException:
@@ -68,6 +70,22 @@ class JvmTransport(Transport):
         if not context.profile.knows_delivery_limits:
             return None
         return self._inspect(destination, deadline, lambda _, target: context.profile.delivery_limit(target, context.endpoint))
+
+    def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
+        """Ask once per connection and queue, because each inquiry opens a connection of its own."""
+        context, known, route = self.context, self._read_ahead_by_route, destination.route
+        if not isinstance(destination, Queue) or isinstance(destination, TemporaryQueue):
+            return None
+        if route not in known:
+            remaining = context.clock.remaining(deadline)
+            half_way = context.clock.deadline(None if remaining is None else remaining / 2)  # leaves time to open the receiver
+            try:
+                known[route] = self._inspect(
+                    destination, half_way, lambda _, source: context.profile.queue_read_ahead(source, context.endpoint)
+                )
+            except JmsClientError:  # opening the receiver reports a bad destination or a lost connection
+                return QueueReadAhead(DefaultReadAhead.UNKNOWN)
+        return known[route]
 
     def _inspect(self, destination: Destination, deadline: float | None, call: Callable[[Any, Any], T]) -> T:
         """Return `call(session, target)`, where `session` is a short-lived JMS session and `target` is the Java destination."""
@@ -106,7 +124,7 @@ class JvmTransport(Transport):
             context.connect()
             self._describe_provider()
         except Exception as error:  # noqa: BLE001  # the error is passed to the constructor, which raises it
-            failure = context.translate(error)  # a broker at its limit counts as unavailable, so connecting is retried
+            failure = context.connect_error(error)  # a broker at its limit counts as unavailable, so connecting is retried
             connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:
             self._thread.exit_timeout = EXIT_TIMEOUT

@@ -54,6 +54,8 @@ class Content(ABC):
 
     message_id: str | None
     kind: MessageKind
+    is_incomplete = False
+    """Whether this is only a part of the sender's message. `body` then raises, and a trigger does not call its handler."""
 
     @abstractmethod
     def header(self, name: str) -> Any:

@@ -146,7 +146,8 @@ def parse_url(
         if "@" in user_information + path + query or (at_sign and _NEEDS_ESCAPING.search(user_information)):
             raise ConfigurationError(_ENCODING_ERROR)
         user, _, secret = user_information.partition(":")
-        username = username if username is not None else _decoded(user) or None
+        # An empty user, as in `ibmmq://:@host`, asks for a token login, and so for the password from the settings.
+        username = username if username is not None else _decoded(user) or ("" if at_sign and scheme == "ibmmq" else None)
         password = password if password is not None else _decoded(secret) or None
     if has_misplaced_parameter(authority + slash + path):
         raise ConfigurationError(_SEPARATOR_ERROR)
@@ -207,7 +208,7 @@ def parse_failover_urls(
 def with_password(endpoint: Endpoint) -> Endpoint:
     """Add the password from the settings to an endpoint that has a user name but no password.
 
-    An anonymous endpoint is returned unchanged, so its broker never receives that password.
+    An anonymous endpoint is returned unchanged, so its broker never receives that password. An empty user name counts as a name.
     """
     if endpoint.username is None or endpoint.password is not None or endpoint.password_function is not None:
         return endpoint
@@ -219,12 +220,23 @@ def with_password(endpoint: Endpoint) -> Endpoint:
 
 
 def single_broker(endpoint: Endpoint) -> FailoverUrls:
-    """Convert one endpoint to `FailoverUrls`, moving its reconnect parameters into the policy."""
+    """Convert one endpoint to `FailoverUrls`, moving its reconnect parameters into the policy.
+
+    `artemis://one,two` and `openwire://one,two` get an endpoint for each host.
+    """
     policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=endpoint.scheme in _BACKEND_BY_NETWORK_SCHEME)
     if any(name in endpoint.parameters for name in RECONNECT_PARAMETERS):
         rest = {name: value for name, value in endpoint.parameters.items() if name not in RECONNECT_PARAMETERS}
         endpoint = replace(endpoint, parameters=rest)
+    if endpoint.scheme in ("artemis", "openwire") and "," in endpoint.address:
+        hosts = endpoint.address.removeprefix("//").split(",")
+        return FailoverUrls(endpoints=tuple(replace(endpoint, address=f"//{host}") for host in hosts), policy=policy)
     return FailoverUrls(endpoints=(endpoint,), policy=policy)
+
+
+def uses_java(urls: FailoverUrls) -> bool:
+    """Return whether connecting may have to start Java, which takes seconds on a busy machine."""
+    return any(_BACKEND_BY_NETWORK_SCHEME.get(endpoint.scheme) == "jvm" for endpoint in urls.endpoints)
 
 
 def _decoded(text: str) -> str:

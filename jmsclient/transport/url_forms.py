@@ -16,6 +16,9 @@ _ADVICE = {
     "sb azureservicebus": f"give the whole connection string: {_SERVICE_BUS_FORMAT}",
     "vm memory": "write embedded: for a broker inside this process",
     "wmq mq": "write ibmmq://HOST:1414/QUEUE_MANAGER?channel=CHANNEL&classpath=JARS",
+    "artemiss artemis+ssl artemis+tls openwires openwire+ssl openwire+tls ibmmqs ibmmq+ssl ibmmq+tls": (
+        "for TLS, keep the scheme artemis://, openwire:// or ibmmq://, and add tls=yes to the URL"
+    ),
     "tibjmsnaming": "write ems://HOST:7222?classpath=JARS",
     "redis rediss valkey valkeys postgres postgresql mysql mariadb sqlite": (
         "this URL names a history: pass it as history= or JMSCLIENT_HISTORY"

@@ -354,7 +354,8 @@ class Delivery:
             body: A body or a `Message`.
             rule: How the requester recognises its reply. With "jms", the reply has the request's correlation id, or else its
                 message id. "webmethods" tries the properties `wm_tag` and `uuid` before the message id. "ibm_mq" sends an
-                MQMT_REPLY, and follows the report options of a request without an MQRFH2 header. Default: the provider's rule.
+                MQMT_REPLY, and follows the report options MQRO_PASS_MSG_ID and, for a request without an MQRFH2 header,
+                MQRO_PASS_CORREL_ID. Default: the provider's rule.
             **arguments: As for `send`. By default the reply has the request's persistence.
 
         Returns:
@@ -364,7 +365,8 @@ class Delivery:
             InvalidDestinationError: The message has no `reply_to`, or one that is not a plain queue or topic.
             JmsClientError: As for `send`.
         """
-        self._reply_to, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule)
+        is_ibm_mq = self._reply_rule == "ibm_mq"
+        self._reply_to, arguments = prepare_reply(self.message, body, arguments, rule or self._reply_rule, can_write_mqmd=is_ibm_mq)
         return self.send(self._reply_to, body, **arguments)
 
     def _outbox_for_cancel(self) -> OutboxStore:

@@ -12,6 +12,8 @@ from jmsclient.message import Body, PlainContent
 CONTENT_TYPE = "JMS_jmsclient_content_type"
 CONTENT_ENCODING = "JMS_jmsclient_content_encoding"
 SERIALIZED_OBJECT = "application/x-java-serialized-object"
+SEGMENT = "JMS_jmsclient_segment"
+"""The position of a segment in its message. Copies keep it, so that a requeued segment is still recognised."""
 ESCAPE_PREFIX = "jmsclient_escaped_"
 PACKED = "jmsclient_properties"
 
@@ -71,3 +73,10 @@ class UnreadableContent(PlainContent):
 
     def encoded(self) -> bytes | None:
         return self._body if isinstance(self._body, bytes) else None
+
+
+class SegmentContent(UnreadableContent):
+    """One part of a message that the provider has split."""
+
+    __slots__ = ()
+    is_incomplete = True

@@ -21,8 +21,10 @@ from jmsclient_jvm.codec.content import (
     CONTENT_ENCODING,
     CONTENT_TYPE,
     PACKED,
+    SEGMENT,
     SERIALIZED_OBJECT,
     OpaqueBody,
+    SegmentContent,
     UnreadableContent,
     unescape_name,
     unpack_properties,
@@ -43,6 +45,10 @@ _TYPES: dict[str, Callable[[str], Any]] = {
     "Double": float,
     "bytes": b64decode,
 }
+_SEGMENT_ERROR = (
+    "it is one segment of a longer message ({}), and the Java client cannot join segments; "
+    "have the sender send whole messages, or add mdReadEnabled=true to the destination to receive the segments"
+)
 _parse_json = JSONDecoder().raw_decode
 
 
@@ -124,6 +130,9 @@ class MessageDecoder:
         ) = fields  # fmt: skip
         if body is None and kind == "text":
             body = self._context.profile.null_text
+        content_class = PlainContent
+        if self._finds_segments and (position := self._context.profile.segment_position(properties)):
+            properties[SEGMENT] = position
         if properties:
             properties = {unescape_name(name): _property(value) for name, value in properties.items()}
             if PACKED in properties:
@@ -132,7 +141,10 @@ class MessageDecoder:
                 properties.setdefault(ORIGINAL_ID, stable_id)  # The stable id lets a trigger's history recognise a redelivery.
             if body and (error := self._context.profile.misreading(properties, body)):
                 kind, raw = "message", str(body).encode(errors="replace")
-        content = (UnreadableContent if error else PlainContent)(
+            if self._finds_segments and SEGMENT in properties:
+                content_class, error = SegmentContent, _SEGMENT_ERROR.format(properties[SEGMENT])
+                kind, raw = "message", body.encode(errors="replace") if isinstance(body, str) else raw
+        content = (UnreadableContent if error and content_class is PlainContent else content_class)(
             kind=_KINDS[kind],
             body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),
             message_id=message_id,
@@ -153,9 +165,9 @@ class MessageDecoder:
                 content.content_type = json_type(content_type)
             elif kind == "bytes" and content_type == SERIALIZED_OBJECT:
                 content.kind = MessageKind.OBJECT
-        if type(content) is UnreadableContent:
+        if error and isinstance(content, UnreadableContent):
             # A large body is streamed while it is read, so the error may be caused by a lost connection.
-            if not self._context.is_alive():
+            if not content.is_incomplete and not self._context.is_alive():
                 raise ConnectionLostError(f"the connection failed while message {message_id} was read: {error}")
             content.reason = error
         return content, count if count is not None and count > 0 else -1

@@ -20,7 +20,7 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
     """Return the Java destination. `takes` is True for a consumer that acknowledges every message on arrival."""
     with _lock:
         temporary = _temporaries.get((context.vendor, destination.address))
-    if temporary is not None:
+    if temporary is not None and context.profile.reuses_temporary(destination):
         return temporary
     if destination.jndi and context.naming is None:
         raise InvalidDestinationError(f"{display_name(destination)} is a JNDI name, but the URL has no jndi.* parameters; add them")

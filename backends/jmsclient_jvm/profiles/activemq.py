@@ -2,20 +2,80 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, ClassVar
 
 from jmsclient.destination import Queue
-from jmsclient.errors import ConfigurationError, JmsClientError, ResourceAllocationError
+from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, ResourceAllocationError
+from jmsclient.events import emit
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.tls.failures import handshake_error, tls_error
+from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
+from jmsclient_jvm.tls.stores import STORE_TYPE, KeyStores
+from jmsclient_jvm.tls.warnings import is_first_warning
 
 DEFAULT_PORT = 61616
 
 
-class ArtemisProfile(Profile):
+class _ActiveMqProfile(Profile):
+    """The short URLs and the TLS errors that both clients share."""
+
+    _factory_class: ClassVar[str]
+    _tls_factory_class: ClassVar[str]
+    _tls_url: ClassVar[str]
+    """The client's URL for TLS with host name verification. `{}` stands for the host and port."""
+    _tls: TlsSettings | None = None
+    _stores: KeyStores | None = None
+
+    def parameters(self, endpoint: Endpoint) -> dict[str, str]:
+        server, options = endpoint.address.strip("/"), dict(endpoint.parameters)
+        if not server or "/" in server or "," in server:
+            raise ConfigurationError(f"write the URL as {endpoint.scheme}://user:password@host:port?classpath=JARS, with one host")
+        if ":" not in server.rpartition("]")[2]:
+            server += f":{DEFAULT_PORT}"
+        self._server, self._tls = server, pop_tls_settings(options)
+        if any(name.lower().removeprefix("set.") == "sslenabled" for name in options):
+            raise ConfigurationError("replace sslEnabled with tls=yes, and add ca_file=FILE for your own certificate authority")
+        if own_url := next((value for name, value in options.items() if name.lower() == "set.brokerurl"), None):
+            if self._tls is not None:
+                raise ConfigurationError("set.brokerURL replaces the URL's host and tls=yes; remove one of the two parameters")
+            _warn_of_unused_host(endpoint, server, own_url)
+        if self._tls is not None:
+            return {"factory": self._tls_factory_class, "set.brokerURL": self._tls_url.format(server), **options}
+        self.tls_advice = "add tls=yes"
+        self.timeout_advice = f"add tls=yes if that port uses TLS, {self.timeout_advice}"
+        return {"factory": self._factory_class, "set.brokerURL": f"tcp://{server}", **options}
+
+    def secure(self, factory: Any, endpoint: Endpoint) -> None:
+        if self._tls is not None:
+            self._stores = self._stores or KeyStores(self._tls)
+            if self._tls.has_files:
+                self._use_stores(factory, self._stores)
+
+    def _use_stores(self, factory: Any, stores: KeyStores) -> None:
+        raise NotImplementedError
+
+    def connect_error(self, exception: Any, error: JmsClientError, endpoint: Endpoint) -> JmsClientError:
+        if not isinstance(error, ConnectionLostError):
+            return error
+        if self._tls is None or self._stores is None:
+            is_refused = "Connection refused" in str(error) or "AMQ219007" in str(error)
+            is_short_url = endpoint.scheme in self.schemes
+            return error if is_refused or not is_short_url else ConnectionLostError(f"{error}; add tls=yes if that port uses TLS")
+        host, _, port = self._server.rpartition(":")
+        sockets, peer = self._stores.socket_factory(()), str(endpoint)
+        return (
+            tls_error(exception, self._tls, peer) or handshake_error(sockets, host.strip("[]"), int(port), self._tls, peer) or error
+        )
+
+
+class ArtemisProfile(_ActiveMqProfile):
     """The profile for Artemis's core client, with URLs such as `artemis://host:61616`."""
 
     schemes = ("artemis",)
@@ -24,9 +84,27 @@ class ArtemisProfile(Profile):
     overfetches_after_timeout = True
     short_waits_keep_order = True
     individual_acknowledge = (101, "getCoreMessage.acknowledge")  # The core client buffers these acknowledgements until the commit.
+    _factory_class = _tls_factory_class = "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory"
+    _tls_url = "tcp://{}?sslEnabled=true&verifyHost=true"
+    _store_folder: TemporaryDirectory[str] | None = None
 
-    def parameters(self, endpoint: Endpoint) -> dict[str, str]:
-        return _parameters(endpoint, "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory")
+    def _use_stores(self, factory: Any, stores: KeyStores) -> None:
+        """Write the stores to a private folder, because this client reads them only from files."""
+        options = factory.getStaticConnectors()[0].getParams()
+        options["forceSSLParameters"] = "true"  # otherwise the `javax.net.ssl` system properties win
+        try:
+            self._store_folder = self._store_folder or TemporaryDirectory(prefix="jmsclient-tls-", ignore_cleanup_errors=True)
+            for kind, store in (("trustStore", stores.trust), ("keyStore", stores.keys)):
+                if store is not None:
+                    path = Path(self._store_folder.name, f"{kind}.p12")
+                    path.write_bytes(stores.encoded(store))
+                    options.putAll({f"{kind}Path": str(path), f"{kind}Type": STORE_TYPE, f"{kind}Password": stores.password})
+        except OSError as error:
+            raise ConfigurationError(f"ca_file and cert_file need a writable temporary folder ({error}); set TMPDIR") from error
+
+    def disconnected(self) -> None:
+        if self._store_folder is not None:
+            self._store_folder.cleanup()
 
     def configure(self, factory: Any) -> None:
         factory.setConsumerWindowSize(0)
@@ -54,7 +132,7 @@ class ArtemisProfile(Profile):
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
 
 
-class OpenWireProfile(Profile):
+class OpenWireProfile(_ActiveMqProfile):
     """The profile for ActiveMQ Classic's OpenWire client, with URLs such as `openwire://host:61616`."""
 
     schemes = ("openwire",)
@@ -62,9 +140,14 @@ class OpenWireProfile(Profile):
     internal_properties = ("AMQ_SCHEDULED_", "scheduledJobId")
     error_destination = Queue("ActiveMQ.DLQ")
     short_waits_keep_order = True
+    _factory_class = "org.apache.activemq.ActiveMQConnectionFactory"
+    _tls_factory_class = "org.apache.activemq.ActiveMQSslConnectionFactory"
+    _tls_url = "ssl://{}?socket.verifyHostName=true"
 
-    def parameters(self, endpoint: Endpoint) -> dict[str, str]:
-        return _parameters(endpoint, "org.apache.activemq.ActiveMQConnectionFactory")
+    def _use_stores(self, factory: Any, stores: KeyStores) -> None:
+        if not hasattr(factory, "setKeyAndTrustManagers"):
+            raise ConfigurationError(f"ca_file and cert_file need the factory {self._tls_factory_class}; remove factory=")
+        factory.setKeyAndTrustManagers(*stores.managers(), None)
 
     def configure(self, factory: Any) -> None:
         factory.getPrefetchPolicy().setQueuePrefetch(0)
@@ -88,10 +171,7 @@ class OpenWireProfile(Profile):
             message.setLongProperty("AMQ_SCHEDULED_DELAY", milliseconds)
 
 
-def _parameters(endpoint: Endpoint, factory: str) -> dict[str, str]:
-    server = endpoint.address.strip("/")
-    if not server or "/" in server:
-        raise ConfigurationError(f"write the URL as {endpoint.scheme}://user:password@host:port?classpath=JARS")
-    if ":" not in server.rpartition("]")[2]:
-        server += f":{DEFAULT_PORT}"
-    return {"factory": factory, "set.brokerURL": f"tcp://{server}", **endpoint.parameters}
+def _warn_of_unused_host(endpoint: Endpoint, server: str, broker_url: str) -> None:
+    if server not in broker_url and is_first_warning("host_replaced", str(endpoint)):
+        text = f"{endpoint} is not contacted, because set.brokerURL names another address; logs and errors still show this one"
+        emit("connection", "host_replaced", text, level=logging.WARNING, peer=str(endpoint))

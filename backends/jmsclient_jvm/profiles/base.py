@@ -8,8 +8,9 @@ from typing import Any, ClassVar
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import JmsClientError
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Endpoint
+from jmsclient.transport.contract import Endpoint, QueueReadAhead
 from jmsclient_jvm.beans import set_property
+from jmsclient_jvm.tls.warnings import plain_hosts
 
 
 class Profile:
@@ -53,6 +54,10 @@ class Profile:
 
     The pair holds the session mode, and the dot-separated chain of Java methods to call on each message.
     """
+    tls_advice = "use the provider's TLS address"
+    """How to turn TLS on."""
+    timeout_advice = "check the broker's address, or raise request_timeout if Java starts slowly"
+    """What to do if the client does not connect in time."""
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         """Translate a vendor's URL, such as `artemis://host`, into the parameters of the equivalent `jvm:` URL."""
@@ -63,6 +68,21 @@ class Profile:
 
     def enable_prefetch(self, factory: Any) -> None:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
+
+    def secure(self, factory: Any, endpoint: Endpoint) -> None:
+        """Apply the URL's TLS files to a factory whose `set.*` parameters are applied. Raises ConfigurationError."""
+
+    def plain_hosts(self, factory: Any, parameters: Mapping[str, str]) -> list[str]:
+        """Return the hosts that are known to be reached without TLS. `parameters` is the result of the method of that name."""
+        return plain_hosts(parameters)
+
+    def credentials(self, endpoint: Endpoint) -> tuple[str, ...]:
+        """Return the arguments of `createConnection`."""
+        return () if endpoint.username is None else (endpoint.username, endpoint.password or "")
+
+    def connect_error(self, exception: Any, error: JmsClientError, endpoint: Endpoint) -> JmsClientError:
+        """Return the error to raise for a failed connection attempt. `error` is the translation of the Java exception."""
+        return error
 
     def acknowledgement_transaction(self, session: Any) -> Any:
         """Return the Java object on which to call `commit`, so that the broker confirms a session's individual acknowledgements."""
@@ -109,6 +129,10 @@ class Profile:
             set_property(target, name.removeprefix("vendor."), value)
         return target
 
+    def reuses_temporary(self, destination: Destination) -> bool:
+        """Return whether a temporary destination is reached through its original Java object, rather than by its name."""
+        return True
+
     def address(self, destination: Destination) -> str:
         """Return the address to report as the destination of messages that are received from `destination`."""
         return destination.address
@@ -127,6 +151,10 @@ class Profile:
 
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
         """Return the number of deliveries after which the provider removes a message from a Java queue, or None if unknown."""
+        return None
+
+    def queue_read_ahead(self, source: Any, endpoint: Endpoint) -> QueueReadAhead | None:
+        """Return the read ahead default of a Java queue. It is called only with `Capabilities.read_ahead_inquiry`."""
         return None
 
     def watch_segments(self, source: Any) -> tuple[str, ...] | None:

@@ -16,17 +16,25 @@ import jpype
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, Topic
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError, MessageFormatError
 from jmsclient.message.conversion import Byte, Int
+from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Endpoint
+from jmsclient.transport.contract import Endpoint, QueueReadAhead
 from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.errors import MissingRequirementError, describe
 from jmsclient_jvm.profiles.base import Profile
-from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold
+from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold, connection_names, default_read_ahead
 from jmsclient_jvm.profiles.ibm_mq_reasons import character_set_summary, reason_error, reason_summary, reduced_runtime_summary
+from jmsclient_jvm.profiles.ibm_mq_segments import UNUSED_FIELDS, pop_segment_position
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
+from jmsclient_jvm.settings import obeys_defreada
+from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
+from jmsclient_jvm.tls.stores import KeyStores
+from jmsclient_jvm.tls.warnings import warn_of_unverified_peer
 
 _CLIENT_TRANSPORT = "1"  # Selects the client transport (TCP), because the default transport needs IBM's native library.
 _RECONNECT_DISABLED = 0x2000000
+_WATCHED = "jmsclientWatchesSegments"
+"""Marks a Java destination on which `watch_segments`, rather than the program, has turned the MQMD on."""
 _SETTERS = {"channel": "channel", "cipher_suite": "SSLCipherSuite", "peer_name": "SSLPeerName", "application_name": "appName"}
 _DESTINATION_SETTERS = {
     "mdReadEnabled": "MQMDReadEnabled",
@@ -57,15 +65,19 @@ class IbmMqProfile(Profile):
     drains_to_listener = True
     own_properties = ("JMS_IBM_",)
     knows_delivery_limits = True
+    tls_advice = "use a channel with TLS and add tls=yes"
+    _tls: TlsSettings | None = None
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         options = dict(endpoint.parameters)
         hosts, _, queue_manager = endpoint.address.removeprefix("//").partition("/")
-        ccdt, bindings, _ = (options.pop(name, "") for name in ("ccdt", "bindings", "tls"))
+        ccdt, bindings = (options.pop(name, "") for name in ("ccdt", "bindings"))
         if sum(map(bool, (hosts, ccdt, bindings))) != 1:
             raise ConfigurationError("an ibmmq: URL needs exactly one of a host, ccdt=FILE and bindings=FOLDER")
-        if UrlParameters(endpoint.parameters, hide_values=True).boolean("tls", default=False):
+        if UrlParameters(options, hide_values=True).boolean("tls", default=False):
             options.setdefault("cipher_suite", "*TLS12ORHIGHER")
+        has_cipher = any(value for name, value in options.items() if name.lower() in ("cipher_suite", "set.sslciphersuite"))
+        self._tls = pop_tls_settings(options, is_implied=bool(has_cipher or ccdt or bindings))
         if ccdt and options.keys() & {"channel", "cipher_suite", "peer_name"}:
             raise ConfigurationError("with ccdt=, the channel and its TLS settings come from that file; remove them from the URL")
         if hosts and not options.get("channel"):
@@ -96,17 +108,65 @@ class IbmMqProfile(Profile):
         factory.setClientReconnectOptions(_RECONNECT_DISABLED)
         self._factory = factory
 
+    def secure(self, factory: Any, endpoint: Endpoint) -> None:
+        """Verify the host name only if the URL has more than `tls=yes`, because many queue managers' certificates name no host."""
+        has_peer_name, has_cipher = bool(factory.getSSLPeerName()), bool(factory.getSSLCipherSuite())
+        if self._tls is not None and self._tls.has_details:
+            if not has_cipher and factory.getCCDTURL() is None:
+                raise ConfigurationError("the connection factory does not use TLS; add tls=yes, or remove the TLS files")
+            hosts = [] if factory.getCCDTURL() is not None else [host for host, _ in connection_names(factory)]
+            factory.setSSLSocketFactory(KeyStores(self._tls).socket_factory(None if has_peer_name else hosts))
+        elif has_cipher and not has_peer_name and factory.getSSLSocketFactory() is None:
+            warn_of_unverified_peer(str(endpoint))
+
+    def plain_hosts(self, factory: Any, parameters: Mapping[str, str]) -> list[str]:
+        if factory.getTransportType() == 0 or factory.getCCDTURL() is not None or factory.getSSLCipherSuite():
+            return []
+        return [host for host, _ in connection_names(factory)]
+
+    def credentials(self, endpoint: Endpoint) -> tuple[str, ...]:
+        """Pass a password without a user too, because that is how IBM's client takes an authentication token."""
+        return (endpoint.username or "", endpoint.password or "") if endpoint.username or endpoint.password else ()
+
+    def connect_error(self, exception: Any, error: JmsClientError, endpoint: Endpoint) -> JmsClientError:
+        if "reason 2035 " in str(error) and not self.credentials(endpoint):
+            advice = "No login was sent: write ibmmq://USER@HOST for the password setting, or ibmmq://:@HOST if it holds a token"
+            return ConfigurationError(f"{str(error).rstrip('.')}. {advice}")
+        return error
+
     def connected(self, connection: Any) -> None:
         self._is_direct = str(connection.getClass().getName()).startswith("com.ibm.")
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, reply_rule="ibm_mq")
+        return replace(detected, reply_rule="ibm_mq", read_ahead_inquiry=True)
 
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
         # A wrapped connection may use other settings than the factory, so the inquiry could reach the wrong queue manager.
         if not self._is_direct:
             return None
         return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
+
+    def queue_read_ahead(self, source: Any, endpoint: Endpoint) -> QueueReadAhead:
+        queue = str(source.getBaseQueueName())
+        value = default_read_ahead(self._factory, queue, endpoint) if self._is_direct else DefaultReadAhead.UNKNOWN
+        return QueueReadAhead(value, None if obeys_defreada(endpoint.parameters) else "obey_defreada=yes")
+
+    def watch_segments(self, source: Any) -> tuple[str, ...] | None:
+        # A publication has no segments, and the Java object of a temporary queue is shared.
+        if not hasattr(source, "getBaseQueueName") or hasattr(source, "delete"):
+            return None
+        if not source.propertyExists(_WATCHED):
+            if source.getMQMDReadEnabled():  # the program has asked for the MQMD itself, and so gets the segments
+                return None
+            source.setBooleanProperty(_WATCHED, True)
+            source.setMQMDReadEnabled(True)
+        return UNUSED_FIELDS
+
+    def segment_position(self, properties: dict[str, Any]) -> str | None:
+        return pop_segment_position(properties)
+
+    def reuses_temporary(self, destination: Destination) -> bool:
+        return "mdWriteEnabled" not in dict(destination.properties)
 
     def prefetches(self, factory: Any) -> bool:
         return False
@@ -127,6 +187,10 @@ class IbmMqProfile(Profile):
             target.setReadAheadAllowed(int(destination.read_ahead_allowed))
             target.setReadAheadClosePolicy(int(destination.read_ahead_close_policy))
         return target
+
+    def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
+        source.setReadAheadAllowed(int(destination.read_ahead_allowed))  # a browser can lose no message
+        return super().open_browser(session, source, destination, selector)
 
     def read_ahead_note(self, destination: Destination, *, takes: bool) -> str:
         if takes:
@@ -169,7 +233,7 @@ class IbmMqProfile(Profile):
         return character_set_summary(describe(exception)) or reason_summary(exception)
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
-        return reason_error(exception, text)
+        return reason_error(exception, text, self._tls)
 
 
 def java_cipher_suite(name: str) -> str:

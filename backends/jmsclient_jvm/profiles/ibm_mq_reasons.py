@@ -20,6 +20,8 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient_jvm.errors import causes
+from jmsclient_jvm.tls.failures import tls_problem
+from jmsclient_jvm.tls.settings import TlsSettings
 
 _TLS_FAILED = 2397
 _CONNECTING = re.compile(r"'([^']*)' with connection mode '[^']*' and (?:host name '([^']*)')?")
@@ -48,6 +50,7 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2202: _QUEUE_MANAGER_STOPPING,
     2218: (MessageTooLargeError, "raise the channel's MAXMSGL"),
     2278: (ConfigurationError, "correct the channel definition table"),
+    2298: (ConfigurationError, "for a token, use a queue manager from 9.3.4 and a client from 9.3.5; otherwise add a user name"),
     2393: (ConfigurationError, "check the key store and the cipher suite"),
     _TLS_FAILED: (ConnectionLostError, "retry; if it recurs, check the key store and that cipher_suite matches SSLCIPH"),
     2398: (ConfigurationError, "set peer_name to the subject of the queue manager's certificate"),
@@ -63,15 +66,16 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
 }
 
 
-def reason_error(exception: Any, text: str) -> JmsClientError | None:
+def reason_error(exception: Any, text: str, tls: TlsSettings | None = None) -> JmsClientError | None:
     """Return the error for a Java exception with a reason code in `REASONS`, or None. IBM's own text explains other codes."""
     reason = _reason(exception)
     if reason not in REASONS:
         return None
     kind, advice = REASONS[reason]
-    certificate_error = jpype.JClass("java.security.cert.CertificateException")
-    if reason == _TLS_FAILED and any(isinstance(cause, certificate_error) for cause in causes(exception)):
-        kind, advice = ConfigurationError, "add the issuer of the queue manager's certificate to javax.net.ssl.trustStore"
+    if kind is ConnectionLostError and (problem := tls_problem(exception, tls)):
+        kind, advice = ConfigurationError, problem
+        if "host name" in problem:
+            advice += ", or name its subject with peer_name=CN%3DNAME"
     return kind(f"{_title(reason)}: {advice}. {text}")
 
 

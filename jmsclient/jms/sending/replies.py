@@ -9,7 +9,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import get_args
 from uuid import uuid4
 
@@ -38,10 +38,13 @@ _WEBMETHODS_TAGS = ("wm_tag", "uuid")
 """The properties by which webMethods Integration Server matches a reply to its request, in order of preference."""
 _MQMT_REPLY = Int(2)
 _MQ_ID_BYTES = 24
+_MQ_ID = re.compile(r"ID:[0-9a-fA-F]{48}")
 
 
-def prepare_reply(request: Message, body: object, overrides: SendArguments, rule: ReplyRule) -> tuple[Destination, SendArguments]:
-    """Return the destination and the send arguments of a reply.
+def prepare_reply(
+    request: Message, body: object, overrides: SendArguments, rule: ReplyRule, *, can_write_mqmd: bool = False
+) -> tuple[Destination, SendArguments]:
+    """Return the destination and the send arguments of a reply. `can_write_mqmd` means that IBM's client sends it.
 
     Raises:
         ConfigurationError: The rule is unknown.
@@ -67,6 +70,12 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
         # Mark the message as a reply if its MQ message type is unset or was copied from the request.
         if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):
             arguments["properties"] = {**(overrides.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
+        message_id = _original_message_id(request) or ""
+        if can_write_mqmd and request.properties.get("JMS_IBM_Report_Pass_Msg_ID") and _MQ_ID.fullmatch(message_id):
+            destination = replace(destination, properties=(*destination.properties, ("mdWriteEnabled", "true")))
+            # Writing the MQMD would also apply the fields that a reply has copied from its request.
+            copied = {name: None for name in body_properties if name.startswith("JMS_IBM_MQMD_")}
+            arguments["properties"] = {**copied, "JMS_IBM_MQMD_MsgId": message_id, **(arguments.get("properties") or {})}
     return destination, arguments
 
 

@@ -69,6 +69,7 @@ def test_uri_is_parsed_like_ibm_client_parses_it(manager, session, uri):
     expected = jpype.JClass(f"com.ibm.mq.jms.MQ{uri[:5].title()}")(uri)
     expected.setPutAsyncAllowed(0)
     expected.setReadAheadAllowed(0)
+    IbmMqProfile().watch_segments(expected)
     assert manager.lastSource == expected
 
 
@@ -159,7 +160,7 @@ def test_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, thre
     monkeypatch.setattr(ibm_mq_inquiry, "_connect", lambda *_: queue_manager)
     monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
     assert len(startup_warnings("delivery_limit_low", max_deliveries=5)) == warns
-    assert calls == ["ORDERS", "disconnect"]
+    assert calls == ["ORDERS", "disconnect"] * 2  # DEFREADA and BOTHRESH
 
 
 def test_unknown_character_set_is_named_with_its_remedy(session):

@@ -9,11 +9,12 @@ from tests.support.brokers.ibm_mq_double import URL
 
 @pytest.fixture
 def manager():
-    """Return the Java class IbmMqDouble, reset to empty queues and no injected failures."""
+    """Yield the Java class IbmMqDouble, reset to empty queues and no injected failures."""
     connect(URL).close()  # starts Java
     double = jpype.JClass("IbmMqDouble")
     double.reset()
-    return double
+    yield double
+    double.token = None
 
 
 @pytest.fixture

@@ -100,6 +100,12 @@ def test_connection_table_is_converted_to_jvm_url(tmp_path):
     assert "hunter2" not in redact(url)
 
 
+@pytest.mark.parametrize(("login", "password"), [("username = ''", None), ("password = 'a.b'", "a.b")])
+def test_connection_table_takes_a_token_login_for_ibm_mq(login, password, tmp_path):
+    endpoint = parse_url(url_of(f"[connection]\nurl = 'ibmmq://mq/QM1'\n{login}", tmp_path))
+    assert (endpoint.username, endpoint.password, endpoint.address) == ("", password, "//mq/QM1")
+
+
 @pytest.mark.parametrize("table", ["url = 'a:'\n[connection]", "[connection]\npassword = 'x'", "[connection]\nclasspath = [[1]]"])
 def test_invalid_connection_table_is_rejected(table, tmp_path):
     with pytest.raises(ConfigurationError, match="connection"):

@@ -66,7 +66,7 @@ public class DoubleSession {
     public QueueBrowser createBrowser(Queue source) throws JMSException { return createBrowser(source, null); }
 
     public QueueBrowser createBrowser(Queue source, String selector) throws JMSException {
-        return Partial.of(QueueBrowser.class, new Consumer(open(source), selector));
+        return Partial.of(QueueBrowser.class, new Consumer(IbmMqDouble.lastSource = open(source), selector));
     }
 
     public synchronized void commit() throws JMSException {

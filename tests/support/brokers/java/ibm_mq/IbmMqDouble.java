@@ -36,9 +36,11 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     public static final AtomicInteger connects = new AtomicInteger(), openSessions = new AtomicInteger(), peakSessions = new AtomicInteger();
     public static final AtomicInteger opens = new AtomicInteger(), gets = new AtomicInteger(), commits = new AtomicInteger();
+    /** If set, any login but an empty user with this password gives 2035. */
+    public static volatile String token;
     /** The topic string of the last `createTopic`. */
     public static volatile String lastTopic;
-    /** The destination of the last consumer. */
+    /** The destination of the last consumer or browser. */
     public static volatile MQDestination lastSource;
 
     private static final Map<String, Deque<Stored>> queues = new ConcurrentHashMap<>();
@@ -102,12 +104,13 @@ public class IbmMqDouble extends MQConnectionFactory {
     }
 
     @Override
-    public Connection createConnection(String user, String password) {
-        return createConnection();
+    public Connection createConnection() throws JMSException {
+        return createConnection(null, null);
     }
 
     @Override
-    public Connection createConnection() {
+    public Connection createConnection(String user, String password) throws JMSException {
+        if (token != null && !("".equals(user) && token.equals(password))) throw failure(2035, "the login was refused");
         connects.incrementAndGet();
         DoubleConnection connection = new DoubleConnection();
         connections.add(connection);
