@@ -1,7 +1,8 @@
 """`BrowserCore`: the browser behind `QueueBrowser` and `aio.QueueBrowser`. Browsing locks no messages and counts no deliveries.
 
 A cursor requests a page of messages, drains its receiver, and yields the messages that arrived. An empty page ends the iteration.
-So there is no buffer to release. The broker decides whether a loop sees a snapshot of the queue or also later changes.
+So there is no buffer to release. The broker decides whether a loop sees a snapshot of the queue or also later changes. If the
+destination or the broker forbids read ahead, each page has one message.
 
 Jakarta Messaging 3.1 section 8.6; rules RA-7, RA-9, RA-11, RA-12.
 """
@@ -12,11 +13,13 @@ import weakref
 from collections import deque
 from collections.abc import Iterator
 
-from jmsclient.destination import Queue, display_name, parse_destination
+from jmsclient.destination import Queue, ReadAheadAllowed, display_name, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.core.session_core import SessionCore
+from jmsclient.jms.read_ahead import ask_queue
 from jmsclient.jms.receiving.consumer_factory import checked_kind, checked_owner, checked_selector
 from jmsclient.message import Message
+from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import RELEASE, Arrival, Receiver, ReceiverSpec
 
 FIRST_PAGE_SIZE = 10
@@ -69,8 +72,15 @@ class BrowserCore:
         return self._session.guard.run(lambda: self._background.call_shielded(self._open_cursor))
 
     def _open_cursor(self) -> BrowserCursor:
-        page = _Page()
-        cursor = BrowserCursor(self, self._session, page, self._open_receiver(page))
+        page, context = _Page(), self._session.context
+        queue = ask_queue(context.transport, self.destination, self._session.request_deadline())
+        receiver = self._open_receiver(page)
+        default = receiver.default_read_ahead
+        if default is DefaultReadAhead.UNKNOWN:
+            default = context.options.default_read_ahead
+        is_disabled = DefaultReadAhead.DISABLED in (default, queue and queue.value)
+        max_page_size = 1 if is_disabled or self.destination.read_ahead_allowed is ReadAheadAllowed.NO else MAX_PAGE_SIZE
+        cursor = BrowserCursor(self, self._session, page, receiver, max_page_size)
         self._cursors.add(cursor)
         return cursor
 
@@ -120,12 +130,13 @@ class _Page:
 class BrowserCursor(Iterator[Message]):
     """An iterator that reads a queue from its head, one page at a time."""
 
-    def __init__(self, browser: BrowserCore, session: SessionCore, page: _Page, receiver: Receiver) -> None:
+    def __init__(self, browser: BrowserCore, session: SessionCore, page: _Page, receiver: Receiver, max_page_size: int) -> None:
         self._browser = browser
         self._session = session
         self._page = page
         self._receiver = receiver
-        self._page_size = FIRST_PAGE_SIZE
+        self._max_page_size = max_page_size
+        self._page_size = min(FIRST_PAGE_SIZE, max_page_size)
         self._closed = False
 
     def __next__(self) -> Message:
@@ -167,7 +178,7 @@ class BrowserCursor(Iterator[Message]):
         if self._page.error is not None:
             raise self._page.error
         largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)
-        self._page_size = max(1, min(MAX_PAGE_SIZE, MAX_PAGE_BYTES // max(largest, 1)))
+        self._page_size = max(1, min(self._max_page_size, MAX_PAGE_BYTES // max(largest, 1)))
 
     def end(self) -> None:
         """Close the receiver. Idempotent."""
