@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from jmsclient.cli.config_checks import adoption_warnings, read_ahead_hints, read_ahead_rows
 from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
@@ -45,14 +46,14 @@ def config(address: str | None, form: str, **flags: object) -> None:
         rows = [*(_row(settings, name) for name in SETTINGS), *table_rows(tables, None)]
     else:
         config_of(worker).flags = flags_source(flags)
-        rows = _worker_rows(worker, tables)
+        rows = [*_worker_rows(worker, tables), *read_ahead_rows(worker, tables)]
     if form == "json":
         print_json_lines(rows)
     else:
         print_table(("setting", "value", "from"), map(_cells, rows))
     for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
         echo(f"jmsclient: {warning}", err=True)
-    for warning in unknown_variables():
+    for warning in (*(read_ahead_hints(settings, tables) if worker is None else adoption_warnings(worker)), *unknown_variables()):
         echo(f"jmsclient: {warning}", err=True)
 
 

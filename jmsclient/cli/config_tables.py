@@ -32,6 +32,8 @@ def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigR
         for key, table_value in values.items():
             if key.startswith("retry."):
                 yield _row(table_value, name, getattr(declared["retry"], key.removeprefix("retry."), None))
+            elif key == "resolver" and key not in definition.settings:  # show the name, not the imported function
+                yield _row(table_value, name, table_value.value)
             elif key not in ("history", "concurrency"):  # `history` and `concurrency` are listed with the worker's settings
                 yield _row(table_value, name, declared[key] if key in declared else getattr(declared["options"], key))
         for destination in definition.destinations:

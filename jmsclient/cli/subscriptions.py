@@ -32,7 +32,13 @@ def subscriptions() -> None:
 def list_subscriptions(name: str | None, client_id: str | None, url: str | None, form: str) -> None:
     """Show the backlog of subscription NAME, or of all subscriptions. RabbitMQ needs NAME."""
     with open_connection(url, "subscriptions list", client_id=client_id) as connection:
-        found = sorted(connection.administration.subscriptions(name), key=lambda info: (info.name, info.client_id or ""))
+        try:
+            found = sorted(connection.administration.subscriptions(name), key=lambda info: (info.name, info.client_id or ""))
+        except UnsupportedFeatureError as error:
+            raise UnsupportedFeatureError(
+                f"{error}; see the broker's own console. Before you adopt a subscription, copy its selector exactly from there "
+                "or from the Java program, and let that program empty it: any difference deletes its backlog"
+            ) from error
     if name is not None and not found:
         raise InvalidDestinationError(f"there is no durable subscription {name!r}")
     if form == "json":

@@ -20,10 +20,11 @@ from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import PIPED_TABLE_WIDTH, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
-from jmsclient.errors import ConfigurationError, ConnectionLostError, HistoryUnavailableError
+from jmsclient.errors import ConfigurationError, ConnectionLostError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.registry import without_secrets
 from jmsclient.operations.console.text import Json
 from jmsclient.settings import read_settings
+from jmsclient.transport.registry import parse_failover_urls, uses_java
 from jmsclient.web.tokens import VARIABLE, tokens_from
 
 REFRESH_INTERVAL = 1.0
@@ -121,4 +122,7 @@ def _direct_fetcher(url: str | None, history: str | None, namespace: str) -> Ite
                 scope.print_hints()
         deployment = Deployment(namespace, partial(open_connection, url, "top"), {without_secrets(history): store})
         with closing(ConsoleService(deployment)) as service:
+            if uses_java(parse_failover_urls(url)):
+                with suppress(JmsClientError):  # the overview reports the error
+                    deployment.connection()  # otherwise Java's start would count as a broker that is not responding
             yield service.now

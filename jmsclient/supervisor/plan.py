@@ -63,10 +63,11 @@ def attach_urls(worker: Worker) -> dict[str, str]:
     The result is empty for a remote broker. Raises ConfigurationError if several processes cannot share the broker.
     """
     url = config_of(worker).settings()["url"] or "embedded:"
-    urls = parse_failover_urls(url, client_id=config_of(worker).options.client_id)
+    urls = parse_failover_urls(url, client_id=config_of(worker).client_id)
     if urls.client_id is not None:
         raise ConfigurationError(
-            f"--workers: only one connection at a time can have client_id={urls.client_id!r}; leave it out, or run one process"
+            f"--workers: only one connection at a time can have client_id={urls.client_id!r}; run one process, "
+            "or move the trigger that needs the id to a worker of its own"
         )
     if all(endpoint.scheme != "embedded" for endpoint in urls.endpoints):
         return {}

@@ -69,7 +69,7 @@ def transport_for(
     if declaration.adopt is not None:
         raise ConfigurationError(
             f"trigger {display_name(declaration.name)!r}: adopt='unshared' needs the client id that owns the subscription; "
-            "pass Worker(options=WorkerOptions(client_id=…))"
+            "set client_id in the settings file or JMSCLIENT_CLIENT_ID, or pass Worker(options=WorkerOptions(client_id=…))"
         )
     return StandbyTransport(str(spec.name), transport, urls, timeout)
 
@@ -88,16 +88,28 @@ def check_unique_subscriptions(declarations: Iterable[Declaration]) -> None:
                 )
 
 
+def adoption_risk(selector: str | None, *, no_local: bool) -> str:
+    """Return the warning for an adopted subscription whose definition the client cannot read."""
+    definition = f"the selector {selector!r}" if selector else "no selector"
+    return (
+        f"it is adopted with {definition} and no_local={no_local}. If the Java program's topic, selector or noLocal differs, "
+        "even by a space, the broker deletes its backlog without notice. Copy the selector from that program's source or the "
+        "broker's own console, and let the program empty the subscription before the worker's first start"
+    )
+
+
 def log_subscriptions(declaration: Declaration, capabilities: Capabilities) -> None:
     """Log the trigger's durable subscriptions. If it has a durable history but no subscription, warn of what it will miss."""
     name = declaration.name
     for topic, subscription in subscriptions_of(declaration, capabilities).items():
         text = f"trigger {display_name(name)!r} consumes the durable subscription {subscription!r} of {display_name(topic)}"
-        if declaration.adopt is not None:
-            text += (
-                "; it is adopted, so its topic, selector and no_local must match the trigger's, or the broker deletes its backlog"
-            )
-        emit("trigger", "subscribed", text, trigger=name, destination=topic.address, subscription=subscription)
+        is_unchecked = declaration.adopt is not None and not capabilities.verifies_subscriptions
+        if is_unchecked:
+            text += f"; {adoption_risk(declaration.selector, no_local=declaration.no_local)}"
+        elif declaration.adopt is not None:
+            text += "; it is adopted, so its topic, selector and no_local must match the trigger's"
+        level = logging.WARNING if is_unchecked else logging.INFO
+        emit("trigger", "subscribed", text, level=level, trigger=name, destination=topic.address, subscription=subscription)
     topics = ", ".join(source.address for source in declaration.destinations if isinstance(source, Topic))
     if topics and declaration.durable and declaration.subscription is None:
         text = (

@@ -94,8 +94,8 @@ class WorkerConfig:
         """Return the current settings of the worker or of one trigger."""
         options = self.options
         arguments = {"url": self.url, "namespace": self.name, "grace": self.grace, "password": options.password}
-        paths = {"journal": options.journal, "control": options.control}
-        values: dict[str, object] = {name: value for name, value in (arguments | paths).items() if value not in (None, "")}
+        others = {"journal": options.journal, "control": options.control, "client_id": options.client_id}
+        values: dict[str, object] = {name: value for name, value in (arguments | others).items() if value not in (None, "")}
         if self._history is not ...:
             values["history"] = self._history
         settings = LayeredSettings() if self.isolated else read_settings()
@@ -120,6 +120,11 @@ class WorkerConfig:
         """Return the arguments of each trigger's `Declaration` by name, without opening a history."""
         tables = TriggerTables()
         return {name: self.configured(name, tables).arguments() for name in self.definitions}
+
+    @property
+    def client_id(self) -> str | None:
+        """The client id of the worker's own connection, from its options or the settings."""
+        return self.options.client_id if self.options.client_id is not None else self.settings()["client_id"]
 
     def broker_urls(self, client_id: str | None) -> FailoverUrls:
         """Return the broker's URLs with the worker's credentials."""
@@ -192,7 +197,7 @@ class WorkerConfig:
         config.url = environment["url"]
         config.clock = environment["clock"]
         config.outbox = environment.get("outbox")
-        config.options = replace(self.options, journal=None, control=None)
+        config.options = replace(self.options, journal=None, control=None, client_id=self.client_id)
         config.registry = registry
         return config
 

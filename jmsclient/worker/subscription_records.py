@@ -87,10 +87,14 @@ def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilit
         name = declaration.subscriptions[topic]
         board.post(BROKER_NAMES, name, current, TTL)
         if (previous := previous_names.get(name, current)) != current:
+            # Only an adopted subscription has the same name in the code and on the broker.
+            if name in (previous, current):
+                change = f"adopt was {'added to' if current == name else 'removed from'} subscription {name!r}"
+            else:
+                change = f"the topic or selector of subscription {name!r} has changed"
             _warn(
                 declaration.name,
-                f"the topic or selector of subscription {name!r} has changed, "
-                f"so trigger {display_name(declaration.name)!r} now consumes "
+                f"{change}, so trigger {display_name(declaration.name)!r} now consumes "
                 # An old version that restarts during a deploy gets here too, and `previous` is then the new version's.
                 f"{current!r}. {previous!r} keeps its messages and collects more. If the version that consumes it is being "
                 f"retired, let it finish them, then run: {unsubscribe_command(previous)}",

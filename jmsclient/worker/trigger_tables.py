@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pkgutil
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -10,7 +12,7 @@ from functools import cache
 from typing import Any, get_type_hints
 
 from jmsclient.destination import parse_destination
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.jms.settings.tables import (
     TableValue,
@@ -42,6 +44,25 @@ def _parse_subscription(text: str) -> str | None:
     return None if text.lower() == "false" else text
 
 
+def _parse_function_name(text: str) -> str | None:
+    if text.lower() == "false":
+        return None
+    if not re.fullmatch(r"[\w.]+:[\w.]+", text):
+        raise ValueError(f'expected MODULE:FUNCTION, such as "service:was_booked", not {text!r}')
+    return text
+
+
+def _import_function(name: TableValue) -> object:
+    """Import the function that a table names. This happens only for a declared trigger, so other commands need no module."""
+    try:
+        function = pkgutil.resolve_name(name.value)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ConfigurationError(f"{name.origin}: {name.value} cannot be imported: {describe_error(error)}") from error
+    if not callable(function):
+        raise ConfigurationError(f"{name.origin}: {name.value} is a {type(function).__name__}, not a function")
+    return function
+
+
 @cache
 def _parsers() -> dict[str, ValueParser]:
     annotations = get_type_hints(TriggerSettings) | get_type_hints(TriggerOptions, localns={"Message": Message})
@@ -52,6 +73,7 @@ def _parsers() -> dict[str, ValueParser]:
         **plain_parsers(annotations),
         "history": _parse_history,
         "subscription": _parse_subscription,
+        "resolver": _parse_function_name,
         "error_destination": lambda text: None if text.lower() == "false" else parse_destination(check_not_boolean(text)),
         "id_from": lambda text: None if text.lower() == "false" else check_not_boolean(text),
         "concurrency": SETTINGS["concurrency"].parse,
@@ -96,6 +118,8 @@ class TriggerTables:
         values, resolve = self.of(definition), self.destinations.resolve
         settings: dict[str, Any] = {key: entry.value for key, entry in values.items() if key in TriggerSettings.__annotations__}
         settings |= definition.settings
+        if "resolver" not in definition.settings and settings.get("resolver") is not None:
+            settings["resolver"] = _import_function(values["resolver"])
         settings["options"] = with_defaults(settings["options"], values)
         retry = {key.removeprefix("retry."): entry for key, entry in values.items() if key.startswith("retry.")}
         if retry and "retry" not in settings:

@@ -26,6 +26,23 @@ REUSED_ID_ADVICE = (
     "To run such messages, give each a unique `uuid` property, set `id_from`, "
     "or declare the trigger with in_doubt='run' and options=TriggerOptions(body_check=True)."
 )
+MAY_HAVE_UNSENT_MESSAGES = frozenset(
+    (
+        "abandoned",
+        "redelivered",
+        "history_lost",
+        "history_unavailable",
+        "resolver",
+        "resolver_failed",
+        "resolver_timed_out",
+        "timeout",
+    )
+)
+"""The reasons for which a handler may have done its work, while its outgoing messages were neither sent nor stored."""
+UNSENT_MESSAGES_WARNING = (
+    "if the handler sends or replies, its work may be done although its messages were not sent. "
+    "--duplicate does not send them, and --new repeats the work. Send missing messages yourself; outbox=True prevents this case"
+)
 
 
 def describe(reason: str, policy: str) -> str:
@@ -40,4 +57,5 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
     return (
         f"Run {entry_command(f'in-doubt {verb}', history, trigger, parked_id)}, then replace `{verb}` with "
         f"{resend_hint}`{decide} --new` to run it, or `{decide} --duplicate` if it was done."
+        + (f" Note: {UNSENT_MESSAGES_WARNING}." if reason in MAY_HAVE_UNSENT_MESSAGES else "")
     )

@@ -1,0 +1,62 @@
+"""The findings of `jmsclient config` about settings that have no effect or can lose messages. Nothing is connected."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from jmsclient.destination import ReadAheadAllowed, display_name
+from jmsclient.errors import ConfigurationError
+from jmsclient.jms.read_ahead import decide, inhibited_by_history
+from jmsclient.options import AcknowledgeMode
+from jmsclient.settings import LayeredSettings
+from jmsclient.transport.registry import uses_java
+from jmsclient.trigger.subscription import adoption_risk
+from jmsclient.worker import Worker
+from jmsclient.worker.trigger_tables import TriggerTables
+from jmsclient.worker.worker import config_of
+
+
+def read_ahead_rows(worker: Worker, tables: TriggerTables) -> Iterator[dict[str, object]]:
+    """Yield a row for each trigger and destination whose settings request read ahead in vain, with the reason."""
+    config = config_of(worker)
+    for name, definition in config.definitions.items():
+        declared = config.configured(name, tables).arguments()
+        for destination in definition.destinations:
+            allowed = tables.destinations.resolve(destination).read_ahead_allowed
+            decision = decide(
+                allowed,
+                config.options.default_read_ahead,
+                mode=AcknowledgeMode.TRANSACTED if declared.get("transacted") else AcknowledgeMode.DUPS_OK,
+                read_ahead_messages=tables.destinations.options(destination).read_ahead_messages,
+                prefetch=declared.get("prefetch"),
+                capable=True,
+            )
+            if decision.used and declared["history"] is not None and declared.get("non_persistent", "check") == "check":
+                decision = inhibited_by_history(decision)
+            if decision.needs_opt_in or (allowed is ReadAheadAllowed.YES and not decision.used):
+                origin = f"no effect: {decision.reason}"
+                row = {"setting": "read ahead", "trigger": name, "value": decision.status.name, "from": origin}
+                yield row | {"destination": destination.address}
+
+
+def read_ahead_hints(settings: LayeredSettings, tables: TriggerTables) -> Iterator[str]:
+    """Yield a hint if the settings alone, without the worker's code, suggest that a history turns read ahead off."""
+    flags = [each for each in tables.destinations.values if each.value is ReadAheadAllowed.YES]
+    allowed = {each.pattern for each in tables.values if each.key == "non_persistent" and each.value != "check"}
+    for flag in flags:
+        if "history" in settings and allowed.isdisjoint((flag.pattern, "*")):
+            yield (
+                f'{flag.origin} has no effect on a trigger with a history, unless the trigger has non_persistent = "read_ahead"; '
+                "give MODULE:WORKER to check each trigger"
+            )
+
+
+def adoption_warnings(worker: Worker) -> Iterator[str]:
+    """Yield a warning for each trigger that adopts a subscription through a Java client, which cannot read its definition."""
+    config = config_of(worker)
+    for name, declared in config.declared().items():
+        with suppress(ConfigurationError):  # `run` reports a bad URL
+            if declared.get("adopt") is not None and uses_java(config.broker_urls(None)):
+                risk = adoption_risk(declared.get("selector"), no_local=declared.get("no_local", False))
+                yield f"trigger {display_name(name)!r} consumes the subscription {declared.get('subscription')!r}; {risk}"
