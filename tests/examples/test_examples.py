@@ -22,7 +22,8 @@ pytestmark = pytest.mark.timeout(300)  # the first test may have to download the
 
 @pytest.mark.slow
 def test_examples_without_a_server_pass() -> None:
-    assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", "from_celery", "from_stomp", "from_proton"])
+    migrations = ["replace_java_consumer", "from_celery", "from_stomp", "from_proton"]
+    assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", *migrations])
 
 
 @pytest.mark.real
