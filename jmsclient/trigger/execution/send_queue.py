@@ -1,9 +1,9 @@
 """Sends the outgoing messages of many handler calls together, and retries those that are known to be unsent. Thread-safe.
 
-A `Publication` holds the messages of one call. Each destination has a backlog and at most one batch in flight, which preserves the
-order. A few of the worker's threads share the backlogs. `SendMode` decides how the messages of one call stay in order if the broker
-refuses one message and accepts the next. The queue needs no size limit, because a call counts against the trigger's concurrency
-limit until its publication is done.
+A `Publication` holds the messages of one call. Each destination has a backlog with at most one batch in flight, which preserves the
+order. If the order of calls does not matter, a destination may have several backlogs. A few of the worker's threads share the
+backlogs. `SendMode` decides how the messages of one call stay in order if the broker refuses one message and accepts the next. The
+queue needs no size limit, because a call counts against the trigger's concurrency limit until its publication is done.
 """
 
 from __future__ import annotations
@@ -65,6 +65,8 @@ class SendBacklog:
     """The handler calls' publications (their outgoing messages) that are queued for one destination."""
 
     destination: Destination
+    key: tuple[str, int]
+    """The destination's route, and the backlog's number among those of that destination."""
     waiting: list[Publication] = field(default_factory=list)
     sending: list[Publication] = field(default_factory=list)
     error: BaseException | None = None
@@ -95,8 +97,10 @@ class SendQueue:
         self._check = check
         self._send = send
         self._mode = mode
+        self.backlogs_per_destination = 1
+        """The number of batches that may be in flight to one destination. Above 1, a later call can overtake an earlier one."""
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
-        self._backlogs: dict[str, SendBacklog] = {}
+        self._backlogs: dict[tuple[str, int], SendBacklog] = {}
         self._thread_count = 0
         self._timers: list[Wakeup] = []
         """The wakeups of the threads that wait for the time of a retry."""
@@ -129,8 +133,8 @@ class SendQueue:
             if publication.on_done is None:
                 continue
             publication.withdrawn = True
-            backlog = self._backlogs[publication.parts[0].destination.route]
-            if publication in backlog.waiting:
+            backlogs = self._backlogs_of(publication.parts[0].destination)
+            if backlog := next((backlog for backlog in backlogs if publication in backlog.waiting), None):
                 backlog.waiting.remove(publication)
                 _give_up(publication, SendWithdrawnError, backlog.error)
                 self._drop_if_empty(backlog)
@@ -262,11 +266,28 @@ class SendQueue:
         elif publication.withdrawn or self._closed:
             _give_up(publication, SendWithdrawnError, None)
         else:
-            destination = publication.parts[0].destination
-            backlog = self._backlogs.get(destination.route)
+            self._choose_backlog(publication.parts[0].destination).waiting.append(publication)
+
+    def _backlogs_of(self, destination: Destination) -> list[SendBacklog]:
+        keys = ((destination.route, number) for number in range(self.backlogs_per_destination))
+        return [self._backlogs[key] for key in keys if key in self._backlogs]
+
+    def _choose_backlog(self, destination: Destination) -> SendBacklog:
+        """Return the destination's backlog that will send next. While one has to retry, all calls wait in that one."""
+        first_sending, unused_key = None, None
+        for number in range(self.backlogs_per_destination):
+            backlog = self._backlogs.get(key := (destination.route, number))
             if backlog is None:
-                backlog = self._backlogs[destination.route] = SendBacklog(destination, retry_at=self._clock.monotonic())
-            backlog.waiting.append(publication)
+                unused_key = unused_key or key
+            elif backlog.error is not None or not backlog.sending:
+                return backlog
+            elif first_sending is None or backlog.retry_at < first_sending.retry_at:
+                first_sending = backlog
+        if unused_key is None:
+            assert first_sending is not None
+            return first_sending
+        backlog = self._backlogs[unused_key] = SendBacklog(destination, unused_key, retry_at=self._clock.monotonic())
+        return backlog
 
     def _record_check(self, backlog: SendBacklog, refusals: Sequence[dict[str, JmsClientError]]) -> None:
         batch, later, backlog.sending, backlog.waiting = backlog.sending, backlog.waiting, [], []
@@ -339,7 +360,7 @@ class SendQueue:
 
     def _drop_if_empty(self, backlog: SendBacklog) -> None:
         if not backlog.waiting and not backlog.sending:
-            del self._backlogs[backlog.destination.route]
+            del self._backlogs[backlog.key]
 
 
 def _is_refusal(error: BaseException) -> bool:
