@@ -213,16 +213,21 @@ class JvmContext:
             return self.sessions.is_limit(error)
         return True
 
+    def enter_thread(self) -> Any:
+        """Let the profile prepare the current thread. Return None, or a Java object to close when the thread ends."""
+        try:
+            return self.profile.enter_thread(self.settings.jndi)
+        except (jpype.JException, JmsClientError) as error:
+            self.lose(error)
+            return None
+
     @contextmanager
     def java_thread(self) -> Iterator[None]:
         """Prepare the current thread for calls on this connection."""
         resource = None
         try:
             attach_thread()
-            try:
-                resource = self.profile.enter_thread(self.settings.jndi)
-            except (jpype.JException, JmsClientError) as error:
-                self.lose(error)
+            resource = self.enter_thread()
             yield
         finally:
             if resource is not None:

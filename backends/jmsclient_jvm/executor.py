@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
@@ -50,11 +51,11 @@ class SerialExecutor:
             self._context.lose(error)
 
     def post_later(self, delay: float, task: Callable[[], object]) -> None:
-        """Run a task after `delay` seconds, replacing any earlier timer for the same task.
-
-        Call only from a task of this executor.
-        """
-        self._timers[task] = time.monotonic() + delay
+        """Run a task after `delay` seconds, replacing any earlier timer for the same task."""
+        if self.is_current:
+            self._timers[task] = time.monotonic() + delay
+        else:
+            self.post(partial(self.post_later, delay, task))
 
     def _enqueue(self, task: Callable[[], object]) -> None:
         self._context.check()

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import groupby
 from typing import Any
 
 import jpype
@@ -30,7 +31,10 @@ from jmsclient.transport.contract import Receipt, Sender
 from jmsclient.transport.replies import TemporaryQueueGoneError
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_message
+from jmsclient_jvm.codec.writer import MessageWriter, time_to_live
 from jmsclient_jvm.slot import Slot
+
+MAX_MESSAGES_PER_CALL = 500
 
 
 class _SendProgress:
@@ -69,6 +73,7 @@ class JvmSender(Sender):
         self._session: Any = None
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
+        self._writer = MessageWriter(slot.context) if self._commits_each_call else None
         self._closed = False
         with self._noticing_deletion():
             self._ensure_producer()
@@ -121,13 +126,33 @@ class JvmSender(Sender):
     def _send_and_commit(self, progress: _SendProgress) -> None:
         try:
             self._ensure_producer()
-            receipts = [self._send(content, self._encode(content)) for content in progress.messages]
+            receipts = list(self._send_uncommitted(progress.messages))
             progress.mark_attempted(len(receipts))
             self._slot.commit()
         except Exception:
             self._slot.abort()
             raise
         progress.receipts = receipts
+
+    def _send_uncommitted(self, messages: Sequence[PlainContent]) -> Iterator[Receipt]:
+        """Send each run of ordinary messages in few Java calls, and the other messages singly."""
+        writer = self._writer
+        assert writer is not None
+        for is_ordinary, group in groupby(messages, writer.can_send):
+            run = list(group)
+            while run and (self._delay or not is_ordinary):  # a single send also resets the producer's delay
+                content = run.pop(0)
+                yield self._send(content, self._encode(content))
+            for start in range(0, len(run), MAX_MESSAGES_PER_CALL):
+                part = run[start : start + MAX_MESSAGES_PER_CALL]
+                for content, sent in zip(part, writer.send(self._slot.session, self._producer, part), strict=True):
+                    content.message_id = sent.message_id or content.message_id or ""
+                    content.timestamp = sent.timestamp / 1000 or None
+                    if content.expiration or self._may_override_headers:
+                        content.expiration = sent.expiration / 1000 or None
+                    if self._may_override_headers:
+                        content.priority = sent.priority
+                    yield Receipt(content.message_id)
 
     def _send_each(self, progress: _SendProgress) -> None:
         self._ensure_producer()
@@ -147,8 +172,7 @@ class JvmSender(Sender):
             profile.set_delay(self._producer, message, delay)
             self._delay = delay
         profile.prepare_send(self._producer, message, content.properties())
-        time_to_live = max(1, round((content.expiration - now) * 1000)) if content.expiration else 0
-        self._producer.send(message, 2 if content.persistent else 1, content.priority, time_to_live)
+        self._producer.send(message, 2 if content.persistent else 1, content.priority, time_to_live(content, now))
         content.message_id = str(message.getJMSMessageID() or content.message_id)
         self._read_back(content, message)
         return Receipt(content.message_id)

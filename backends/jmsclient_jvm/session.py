@@ -24,6 +24,7 @@ from jmsclient.transport.default_outcome import default_outcome
 from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
 from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceiver, SettledReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
+from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
 from jmsclient_jvm.receivers.shared_session import SharedSessionReceiver
@@ -80,6 +81,8 @@ class JvmSession(TransportSession):
             return TopicReceiver(context, spec, sink)
         if spec.settled_together or spec.kind in ("durable", "shared"):
             return SharedSessionReceiver(context, spec, sink)
+        if spec.concurrency > 1 or (spec.group_size is not None and context.has_transactions):
+            return ConcurrentReceiver(context, spec, sink)
         return PooledReceiver(context, spec, sink)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:

@@ -126,9 +126,12 @@ class SessionSupply:
                 return self._context.create_session(mode)
         return self._context.create_session(mode)
 
-    def open_extra(self, holder: Shrink) -> Any:
-        """Open an extra session for receiving, or return None at the limit. Call `extra_closed` after closing the session."""
-        if (session := self._open_extra(holder)) is None:
+    def open_extra(self, holder: Shrink, *, is_needed: bool = True) -> Any:
+        """Open an extra session for receiving, or return None at the limit. Call `extra_closed` after closing the session.
+
+        `is_needed` is False if every handler can be kept busy without the session. Its refusal then has no consequences.
+        """
+        if (session := self._open_extra(holder, is_needed)) is None and is_needed:
             self._contended_until = time.monotonic() + 2 * SHARE_INTERVAL
             self._request_shrink()
         return session
@@ -141,7 +144,7 @@ class SessionSupply:
             shrink()
         return bool(holders)
 
-    def _open_extra(self, holder: Shrink) -> Any:
+    def _open_extra(self, holder: Shrink, is_needed: bool) -> Any:
         with self._lock:
             if self._waiting or (time.monotonic() < self._retry_at and not self._has_capacity):
                 return None
@@ -149,7 +152,7 @@ class SessionSupply:
                 self._fill_reserve()
                 session = self._context.create_session(self._context.receive_mode)
             except jpype.JException as error:
-                self._on_refusal(error)
+                self._on_refusal(error, is_needed)
                 return None
             else:
                 self._extras[holder] += 1
@@ -188,8 +191,8 @@ class SessionSupply:
     def _free_capacity(self, keeps_reserve: bool) -> bool:
         """Make room for a required session. Return False if there is no extra session and no unused session of a sender.
 
-        Close the reserve session unless `keeps_reserve` is set. Then request that the receivers close their unused extra sessions
-        or, if there are no extra sessions, that a sender close its unused session.
+        Close the reserve session unless `keeps_reserve` is set. Then request that the receivers close their unused extra sessions.
+        Also request that a sender close its unused session, unless a consumer can wait for an extra session instead.
         """
         with self._lock:
             self._waiting[threading.get_ident()] = keeps_reserve
@@ -197,14 +200,16 @@ class SessionSupply:
             if self._reserve is not None and not keeps_reserve:
                 self._close_reserve()
                 self._retry_at = time.monotonic() + RETRY_INTERVAL
-        return self._request_shrink() or any(close() for close in self.senders.copy())
+        has_extras = self._request_shrink()
+        # The handlers that hold the extra sessions may all be waiting for this sender.
+        return (has_extras and keeps_reserve) or any(close() for close in self.senders.copy()) or has_extras
 
-    def _on_refusal(self, error: Any) -> None:
+    def _on_refusal(self, error: Any, is_needed: bool) -> None:
         reason = self._context.translate(error, ResourceAllocationError)
         if isinstance(reason, ConnectionLostError):
             raise reason from None
         self._retry_at, self._has_capacity = time.monotonic() + RETRY_INTERVAL, False
-        if not self._has_warned and self._context.failure is None:
+        if is_needed and not self._has_warned and self._context.failure is None:
             self._has_warned = True
             text = (
                 f"{self._context.endpoint} refused a further session, so fewer messages are processed at once; "

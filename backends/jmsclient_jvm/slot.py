@@ -77,6 +77,10 @@ class Slot:
         elif work.last_message is not None:
             work.last_message.acknowledge()
 
+    def forget_work(self) -> None:
+        """Record that the session was committed on a Java thread."""
+        self.work = UnitOfWork()
+
     def commit_empty_poll(self) -> None:
         """Commit after a poll that returned nothing, because IBM MQ moves poison messages within the session's transaction."""
         if self.is_transacted and self.work.is_empty:

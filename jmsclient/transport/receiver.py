@@ -173,6 +173,16 @@ class ReceiverSpec:
     Each receiver in a pool has its own transacted session, and spare receivers are added while the others are busy. A backend must
     buffer no messages for a busy receiver. If it is short of sessions, it may let a spare receiver wait for a session.
     """
+    concurrency: int = 1
+    """The number of messages that the client processes at once and in any order.
+
+    If it is above 1, a backend may receive several messages at a time, and need not keep the source's order.
+    """
+    group_size: Callable[[], int] | None = field(default=None, compare=False, repr=False)
+    """Returns the number of consecutive messages that may currently share one acknowledgement. Any thread may call it.
+
+    If one of them is released, the backend may redeliver the accepted ones too.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,7 @@ class MessageDecoder:
         segment_properties = None if source is None else profile.watch_segments(source)
         self._finds_segments = segment_properties is not None
         hidden = (*profile.internal_properties, *(segment_properties or ()))
-        self._reader = reader_class(context.api.Message.class_, hidden, profile.short_waits_keep_order)
+        self.reader = reader_class(context.api.Message.class_, hidden, profile.short_waits_keep_order)
         self._can_wait = profile.can_wait and context.settings.timed_receive
         self._shortest_wait = 1 if profile.short_waits_keep_order else context.poll_milliseconds
         self.failure: Exception | None = None
@@ -76,12 +76,12 @@ class MessageDecoder:
     @property
     def last_message(self) -> Any:
         """The Java message that was read last."""
-        return self._reader.message
+        return self.reader.message
 
     def receive(self, consumer: Any, milliseconds: int | None = None) -> Received | None:
         """Receive and read a message in one Java call. Return None after the timeout, by default the poll interval."""
-        encoded = self._poll(self._reader.receive, consumer, milliseconds or self._context.poll_milliseconds)
-        return None if encoded is None else self._decode_all(encoded)[0]
+        encoded = self._poll(self.reader.receive, consumer, milliseconds or self._context.poll_milliseconds)
+        return None if encoded is None else self.decode(encoded)[0]
 
     def receive_many(self, source: Any, limit: int) -> list[Received]:
         """Wait for a message, and return it together with any messages that are available at once. Check `failure` afterwards."""
@@ -97,13 +97,13 @@ class MessageDecoder:
 
     def read(self, message: Any) -> Received:
         """Read a Java message."""
-        return self._decode_all(self._reader.read(message))[0]
+        return self.decode(self.reader.read(message))[0]
 
     def _receive_batch(self, source: Any, limit: int, *arguments: object) -> list[Received]:
-        encoded = self._poll(self._reader.receiveMany, source, self._context.poll_milliseconds, limit, *arguments)
-        self.failure = self._reader.failure
+        encoded = self._poll(self.reader.receiveMany, source, self._context.poll_milliseconds, limit, *arguments)
+        self.failure = self.reader.failure
         self.may_have_timed_out |= limit > 1
-        return [] if encoded is None else self._decode_all(encoded)
+        return [] if encoded is None else self.decode(encoded)
 
     def _poll(self, receive: Callable[..., Any], source: Any, milliseconds: int, *arguments: object) -> Any:
         if self._can_wait and milliseconds >= self._shortest_wait:
@@ -114,7 +114,8 @@ class MessageDecoder:
             time.sleep(milliseconds / 1000)
         return encoded
 
-    def _decode_all(self, encoded: Any) -> list[Received]:
+    def decode(self, encoded: Any) -> list[Received]:
+        """Decode the result of the last call on `reader`."""
         head, _, bodies = bytes(encoded).partition(b"\n")
         batch, start = [], 0
         for index, fields in enumerate(_parse_json(head.decode())[0]):
@@ -174,12 +175,12 @@ class MessageDecoder:
 
     def _opaque(self, index: int, raw: bytes) -> OpaqueBody:
         body = OpaqueBody(raw)
-        body.message, body.vendor = self._reader.messages[index], self._context.vendor
+        body.message, body.vendor = self.reader.messages[index], self._context.vendor
         return body
 
     def _reply_to(self, index: int) -> str | None:
         try:
-            return usable_reply_address(from_java(self._context, self._reader.messages[index].getJMSReplyTo()).route)
+            return usable_reply_address(from_java(self._context, self.reader.messages[index].getJMSReplyTo()).route)
         # The reply address is not a usable queue or topic.
         except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):
             return None

@@ -27,9 +27,7 @@ _LITERAL_OR_OWN_NAME = re.compile(rf"'[^']*'|(?<![\w$])({_OWN_PREFIX}[\w$]*)")
 
 def encode_message(context: JvmContext, session: Any, content: PlainContent) -> Any:
     """Return the Java message for `content`. Raises MessageFormatError or a Java exception."""
-    body, properties = content.body(), dict(content.properties())
-    wire = content.wire_details()
-    content_type = (wire.content_type if wire else None) or content.content_type
+    body, content_type = content.body(), None
     # Reuse the Java message only with the same vendor, because another vendor's client would deserialize the body.
     if isinstance(body, OpaqueBody) and body.vendor == context.vendor:
         message = body.message
@@ -40,26 +38,35 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
         message = _create_message(session, content.kind, body)
         if content.kind is MessageKind.OBJECT:
             content_type = SERIALIZED_OBJECT
-    if content_type:
-        properties[CONTENT_TYPE] = content_type
-    if wire and wire.content_encoding:
-        properties[CONTENT_ENCODING] = wire.content_encoding
-    properties.pop("JMSXDeliveryCount", None)
-    is_copy = ORIGINAL_ID in properties
-    if context.profile.max_properties:
-        properties = pack_properties(properties, context.profile.max_properties)
-    for name, value in properties.items():
+    is_copy = ORIGINAL_ID in content.properties()
+    for name, value in outgoing_properties(context, content, content_type).items():
         if name.startswith(context.profile.own_properties):
             _set_vendor_property(context.profile, message, name, value, is_copy=is_copy)
         else:
             _set_property(message, name, value)
     if content.correlation_id is not None:
-        message.setJMSCorrelationID(_string(content.correlation_id))
+        message.setJMSCorrelationID(java_string(content.correlation_id))
     if content.type is not None:
-        message.setJMSType(_string(content.type))
+        message.setJMSType(java_string(content.type))
     if content.reply_to is not None:
         message.setJMSReplyTo(to_java(context, session, parse_destination(content.reply_to)))
     return message
+
+
+def outgoing_properties(context: JvmContext, content: PlainContent, content_type: str | None = None) -> dict[str, Any]:
+    """Return the properties to set, including those that carry the content's type and encoding."""
+    properties, wire = dict(content.properties()), content.wire_details()
+    if content_type := content_type or (wire.content_type if wire else None) or content.content_type:
+        properties[CONTENT_TYPE] = content_type
+    if wire and wire.content_encoding:
+        properties[CONTENT_ENCODING] = wire.content_encoding
+    properties.pop("JMSXDeliveryCount", None)
+    return pack_properties(properties, limit) if (limit := context.profile.max_properties) else properties
+
+
+def property_value(name: str, value: Any) -> Any:
+    """Return a property's value in the form to pass to Java."""
+    return java_value(Int(value) if name == "JMSXGroupSeq" and type(value) is int else value)
 
 
 def encode_selector(session: Any, selector: str | None) -> str | None:
@@ -75,17 +82,19 @@ def encode_selector(session: Any, selector: str | None) -> str | None:
 
 def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
     if kind is MessageKind.TEXT:
-        return session.createTextMessage(_value(body))
+        return session.createTextMessage(java_value(body))
     if kind is MessageKind.MESSAGE:
         return session.createMessage()
     if kind is MessageKind.MAP:
         message = session.createMapMessage()
         for name, value in (body or {}).items():
-            (message.setString if value is None else message.setObject)(_string(name), _value(value))  # OpenMQ refuses null objects
+            (message.setString if value is None else message.setObject)(
+                java_string(name), java_value(value)
+            )  # OpenMQ refuses null objects
     elif kind is MessageKind.STREAM:
         message = session.createStreamMessage()
         for value in body or ():
-            (message.writeString if value is None else message.writeObject)(_value(value))
+            (message.writeString if value is None else message.writeObject)(java_value(value))
     else:  # OBJECT is also sent as bytes, because JMS can build an ObjectMessage only from a deserialized object.
         message = session.createBytesMessage()
         message.writeBytes(bytes(body or b""))
@@ -93,13 +102,11 @@ def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
 
 
 def _set_property(message: Any, name: str, value: Any) -> None:
-    if name == "JMSXGroupSeq" and type(value) is int:
-        value = Int(value)
     try:
-        message.setObjectProperty(name, _value(value))
+        message.setObjectProperty(name, property_value(name, value))
     except (jpype.JException, UnicodeError):
         if value is not None:  # in JMS, a missing property also reads as null
-            message.setObjectProperty(escape_name(name), _value(value))
+            message.setObjectProperty(escape_name(name), property_value(name, value))
 
 
 def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, *, is_copy: bool) -> None:
@@ -111,15 +118,15 @@ def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, 
     if value is None:
         return
     try:
-        message.setObjectProperty(name, _value(profile.property_value(name, value)))
+        message.setObjectProperty(name, java_value(profile.property_value(name, value)))
     except (jpype.JException, UnicodeError, MessageFormatError) as error:
         if not is_copy:
             reason = describe(error) if isinstance(error, jpype.JException) else error
             raise MessageFormatError(f"the provider refuses property {name!r}: {reason}; correct its name or value") from None
-        message.setObjectProperty(escape_name(name), _value(value))
+        message.setObjectProperty(escape_name(name), java_value(value))
 
 
-def _string(text: str) -> Any:
+def java_string(text: str) -> Any:
     """Return a string in a form that can be passed to Java. JPype itself cannot convert unpaired surrogates."""
     if text.isascii() or not _SURROGATE.search(text):
         return text
@@ -128,7 +135,7 @@ def _string(text: str) -> Any:
 
 
 _CONVERTERS: tuple[tuple[type, Callable[[Any], Any]], ...] = (
-    (str, _string),
+    (str, java_string),
     (bool, jpype.JBoolean),
     (Byte, jpype.JByte),
     (Short, jpype.JShort),
@@ -139,7 +146,7 @@ _CONVERTERS: tuple[tuple[type, Callable[[Any], Any]], ...] = (
 )
 
 
-def _value(value: Any) -> Any:
+def java_value(value: Any) -> Any:
     for kind, convert in _CONVERTERS:
         if isinstance(value, kind):
             return convert(value)

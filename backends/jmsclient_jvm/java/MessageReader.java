@@ -36,7 +36,9 @@ public final class MessageReader {
     private static final byte[] SERIALIZATION_MAGIC = {(byte) 0xAC, (byte) 0xED, 0, 5};
     private static final Object NON_PERSISTENT = 1;
     private static final int MAX_BATCH_BYTES = 1 << 20;
-    private static final long MAX_BATCH_NANOSECONDS = 20_000_000;
+    private static final long MAX_BATCH_NANOSECONDS = 20_000_000, MAX_GROUP_NANOSECONDS = 500_000_000;
+    /** The longest wait for the next message of a batch, and of a group, which should not end because the broker is far away. */
+    private static final long BATCH_GAP_MILLISECONDS = 1, GROUP_GAP_MILLISECONDS = 10;
 
     /** The messages of the last call. */
     public final List<Object> messages = new ArrayList<>();
@@ -57,7 +59,7 @@ public final class MessageReader {
     private byte[] raw;
 
     /**
-     * Takes the provider's Message interface, the prefixes of properties to leave out, and whether a batch may wait a millisecond
+     * Takes the provider's Message interface, the prefixes of properties to leave out, and whether a batch may wait briefly
      * for its next message. With some clients, the next call overtakes a message that was on its way when that wait ended.
      */
     public MessageReader(Class<?> api, String[] hidden, boolean mayWaitInBatch) throws ReflectiveOperationException {
@@ -91,13 +93,23 @@ public final class MessageReader {
      */
     public byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge)
             throws Exception {
+        return receiveMany(source, milliseconds, limit, endsAtPersistent, acknowledge, BATCH_GAP_MILLISECONDS, MAX_BATCH_NANOSECONDS);
+    }
+
+    /** Returns up to `limit` messages that will be committed together, or null after the timeout. */
+    byte[] receiveGroup(Object consumer, long milliseconds, int limit) throws Exception {
+        return receiveMany(consumer, milliseconds, limit, false, null, GROUP_GAP_MILLISECONDS, MAX_GROUP_NANOSECONDS);
+    }
+
+    private byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge,
+            long maxGap, long maxNanoseconds) throws Exception {
         failure = null;
         Object received = next(source, milliseconds, limit);
         if (received == null) return null;
         begin();
         String[] chain = acknowledge == null ? new String[0] : acknowledge.split("\\.");
-        long end = System.nanoTime() + MAX_BATCH_NANOSECONDS;
-        long gap = mayWaitInBatch || source instanceof Inbox ? Math.min(milliseconds, 1) : 0;
+        long end = System.nanoTime() + maxNanoseconds;
+        long gap = mayWaitInBatch || source instanceof Inbox ? Math.min(milliseconds, maxGap) : 0;
         while (received != null) {
             append(received);
             if (endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"))) break;
@@ -258,7 +270,7 @@ public final class MessageReader {
         return plain(value);
     }
 
-    private static String plain(Object value) {
+    static String plain(Object value) {
         if (value == null || value instanceof Boolean || value instanceof Number) return String.valueOf(value);
         String source = value.toString();
         StringBuilder json = new StringBuilder(source.length() + 16).append('"');
@@ -289,7 +301,7 @@ public final class MessageReader {
         return invoke(methods.get(name), message, arguments);
     }
 
-    private static Object invoke(Method method, Object target, Object... arguments) throws Exception {
+    static Object invoke(Method method, Object target, Object... arguments) throws Exception {
         try {
             return method.invoke(target, arguments);
         } catch (InvocationTargetException wrapper) {
@@ -298,7 +310,7 @@ public final class MessageReader {
         }
     }
 
-    private static Class<?> sibling(Class<?> api, String name) throws ClassNotFoundException {
+    static Class<?> sibling(Class<?> api, String name) throws ClassNotFoundException {
         return Class.forName(api.getName().replace("Message", name), false, api.getClassLoader());
     }
 }

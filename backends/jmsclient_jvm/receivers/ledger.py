@@ -46,14 +46,17 @@ class Ending(Enum):
 class SessionRecord(Generic[S]):
     """The ledger's entry for one session. Only the ledger changes it."""
 
-    __slots__ = ("accepted", "has_releases", "idle_since", "session", "state", "unsettled")
+    __slots__ = ("accepted", "has_releases", "idle_since", "received", "session", "state", "transactions", "unsettled")
 
     def __init__(self, session: S) -> None:
         self.session = session
         self.state = FREE
+        self.received = 0
         self.unsettled = 0
         self.accepted = 0
         self.has_releases = False
+        self.transactions = 0
+        """The number of commits and rollbacks so far. The counts above cover only the open transaction."""
         self.idle_since = 0.0
 
     @property
@@ -85,12 +88,17 @@ class SessionLedger(Generic[S]):
         self.free.append(record)
         return record
 
+    def ending(self) -> dict[SessionRecord[S], int]:
+        """Return the sessions whose messages are all settled but not committed or rolled back, each with its `transactions`."""
+        return {record: record.transactions for record in self.records if record.ending}
+
     def begin_poll(self, record: SessionRecord[S]) -> None:
         """Record that a free or holding session is about to receive."""
         self._move(record, POLLING)
 
     def end_poll(self, record: SessionRecord[S], count: int, now: float) -> Ending | None:
         """Record that a session has stopped receiving, and has `count` more unsettled messages."""
+        record.received += count
         record.unsettled += count
         if record.unsettled:
             self._move(record, HOLDING)
@@ -119,7 +127,8 @@ class SessionLedger(Generic[S]):
 
     def end_transaction(self, record: SessionRecord[S], now: float) -> None:
         """Record that a finishing session has committed or rolled back."""
-        record.accepted, record.has_releases = 0, False
+        record.received, record.accepted, record.has_releases = 0, 0, False
+        record.transactions += 1
         self._move(record, FREE, now)
 
     def remove(self, record: SessionRecord[S]) -> None:

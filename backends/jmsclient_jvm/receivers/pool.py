@@ -62,10 +62,10 @@ class SessionPool:
         """Make the next `take` return another session, because the polled session has received a message."""
         self._polled = None
 
-    def grow(self) -> bool:
-        """Add a free session. Return False if the broker refused it."""
+    def grow(self, *, is_needed: bool = True) -> bool:
+        """Add a free session. Return False if the broker refused it. For `is_needed`, see `SessionSupply.open_extra`."""
         context = self._context
-        session = context.sessions.open_extra(self._request_shrink)
+        session = context.sessions.open_extra(self._request_shrink, is_needed=is_needed)
         if session is None:
             self._was_refused = True
             self._executor.post_later(SHARE_INTERVAL, self._allow_growth)

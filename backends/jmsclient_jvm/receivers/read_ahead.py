@@ -20,10 +20,10 @@ from cachetools import LRUCache
 
 from jmsclient.errors import JmsClientError
 from jmsclient.message import Content
-from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
+from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import JvmContext
-from jmsclient_jvm.receivers.base import CONSUMING_VERBS, MAX_BATCH, may_have_taken_message
+from jmsclient_jvm.receivers.base import MAX_BATCH, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
 from jmsclient_jvm.receivers.pool import IDLE_TIMEOUT, SessionPool
@@ -72,19 +72,18 @@ class ReadAheadReceiver(SettlingReceiver):
         if self._may_prefetch and self._context.profile.individual_acknowledge:
             self._singles_remaining = 0
 
-    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        if self._mixed_batches and outcome.verb in CONSUMING_VERBS:
-            with self._lock:
-                for arrival in arrivals:
-                    if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
-                        self._accepted[_identity(arrival.content)] = True
-        super().settle(arrivals, outcome)
+    def _record_outcome(self, arrivals: Sequence[Arrival], *, is_consumed: bool) -> None:
+        if self._mixed_batches and is_consumed:
+            for arrival in arrivals:
+                if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
+                    self._accepted[_identity(arrival.content)] = True
+        super()._record_outcome(arrivals, is_consumed=is_consumed)
 
     def dispose(self) -> None:
         self.is_disposed = True
         for record in tuple(self._mixed_batches):  # roll back here, so that the accepted messages are dropped
-            with self._lock:
-                while record.state is HOLDING:
+            while record.state is HOLDING:
+                with self._lock:
                     self._ledger.settle(record, is_consumed=False)
             self._finish(record)
         self._stop_prefetching()

@@ -47,20 +47,21 @@ class SettlingReceiver(PollingReceiver):
         self._close_consumer(slot, Occasion.IDLENESS)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        if self.is_disposed or self._context.failure is not None:
-            return
-        is_consumed = outcome.verb in CONSUMING_VERBS
         with self._lock:
-            for arrival in arrivals:
-                if not arrival.settled:
-                    arrival.settled = True
-                    if self._ledger.settle(arrival.tag, is_consumed=is_consumed):
-                        self._schedule_finish(arrival.tag)
+            if not self.is_disposed and self._context.failure is None:
+                self._record_outcome(arrivals, is_consumed=outcome.verb in CONSUMING_VERBS)
+
+    def _record_outcome(self, arrivals: Sequence[Arrival], *, is_consumed: bool) -> None:
+        for arrival in arrivals:
+            if not arrival.settled:
+                arrival.settled = True
+                if self._ledger.settle(arrival.tag, is_consumed=is_consumed):
+                    self._schedule_finish(arrival.tag)
 
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
         with self._lock:
-            executors = {self._finishing.get(record, self.executor) for record in self._ledger.records if record.ending}
-        return [executor.submit(lambda: None) for executor in executors]
+            records, finishing = self._ledger.ending(), self._finishing.copy()
+        return [executor.submit(lambda: None) for executor in {finishing.get(record, self.executor) for record in records}]
 
     def check_settlements(self) -> None:
         reason, self._lost_acknowledgement = self._lost_acknowledgement, None
@@ -143,10 +144,14 @@ class SettlingReceiver(PollingReceiver):
                 except jpype.JException:
                     slot.reset()
                 self._close_consumer(slot, self._failure_occasion())
-            elif may_have_taken_message(error):
-                with self._lock:
-                    self._ledger.force_rollback(record)
-                self._lost_acknowledgement = f"unacknowledged messages will be redelivered after a failed receive: {error}"
+            else:
+                self._doubt_transaction(record, error)
+
+    def _doubt_transaction(self, record: Record, error: JmsClientError) -> None:
+        if may_have_taken_message(error):
+            with self._lock:
+                self._ledger.force_rollback(record)
+            self._lost_acknowledgement = f"unacknowledged messages will be redelivered after a failed receive: {error}"
 
     def _close_other_consumers(self, polled: Record | None) -> None:
         """Close all consumers except that of `polled`, because the broker may reserve messages for them."""

@@ -1,0 +1,70 @@
+"""Sends many ordinary messages in one Java call, through `java/MessageWriter.java`. `encoding` handles all other messages."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import jpype
+
+from jmsclient.destination import parse_destination
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient_jvm.codec.content import OpaqueBody, escape_name
+from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.codec.encoding import java_string, java_value, outgoing_properties, property_value
+from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.profiles.base import Profile
+
+_escape_name = lru_cache(maxsize=1024)(escape_name)
+
+
+class SentHeaders(NamedTuple):
+    """The headers that the provider has set on a sent message. Times are in milliseconds."""
+
+    message_id: str | None
+    timestamp: int
+    expiration: int
+    priority: int
+
+
+def time_to_live(content: PlainContent, now: float) -> int:
+    """Return the milliseconds until the message expires, or 0 if it never does."""
+    return max(1, round((content.expiration - now) * 1000)) if content.expiration else 0
+
+
+class MessageWriter:
+    """Sends text and bytes messages that need nothing from the vendor's profile."""
+
+    def __init__(self, context: JvmContext) -> None:
+        self._context = context
+        self._java = jpype.JClass("jmsclient.MessageWriter")(context.api.Message.class_)
+        profile = context.profile
+        self._is_usable = not profile.max_properties and type(profile).prepare_send is Profile.prepare_send
+
+    def can_send(self, content: PlainContent) -> bool:
+        """Return whether `send` can take this message."""
+        if not self._is_usable or content.delivery_time or content.kind not in (MessageKind.TEXT, MessageKind.BYTES):
+            return False
+        own_properties = self._context.profile.own_properties
+        has_plain_names = all(name.isascii() and not name.startswith(own_properties) for name in content.properties())
+        return has_plain_names and not isinstance(content.body(), OpaqueBody)
+
+    def send(self, session: Any, producer: Any, messages: Sequence[PlainContent]) -> list[SentHeaders]:
+        """Send the messages in order. After an exception, any number of them may be in the session's transaction."""
+        context, now = self._context, self._context.clock.wall()
+        fields: list[object] = []
+        numbers: list[int] = []
+        for content in messages:
+            body, properties = content.body(), outgoing_properties(context, content)
+            fields += (
+                java_value(body if content.kind is MessageKind.TEXT else bytes(body or b"")),  # type: ignore[arg-type]
+                content.correlation_id and java_string(content.correlation_id),
+                content.type and java_string(content.type),
+                None if content.reply_to is None else to_java(context, session, parse_destination(content.reply_to)),
+            )
+            for name, value in properties.items():
+                fields += name, _escape_name(name), property_value(name, value)
+            numbers += len(properties), 2 if content.persistent else 1, content.priority, time_to_live(content, now)
+        return [SentHeaders(*headers) for headers in json.loads(str(self._java.send(session, producer, fields, numbers)))]

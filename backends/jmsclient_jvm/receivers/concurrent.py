@@ -1,0 +1,249 @@
+"""The receiver of a trigger that runs several messages at once. It receives on several sessions, and commits them in parallel.
+
+A `SessionScheduler` decides what each session does next. The `Pump` runs commits and receives on Java threads. The rarer operations
+need Python, and run on the session's own executor. The receiver's executor collects the results and delivers the messages.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+
+from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.concurrency.waits import WaitSteps, waits
+from jmsclient.destination import display_name
+from jmsclient.errors import JmsClientError
+from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
+from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.receivers.base import MAX_BATCH
+from jmsclient_jvm.receivers.pool import SessionPool
+from jmsclient_jvm.receivers.pump import Pump, Result
+from jmsclient_jvm.receivers.scheduler import Plan, SessionScheduler, Task
+from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
+from jmsclient_jvm.session_supply import SHARE_INTERVAL
+from jmsclient_jvm.slot import ConsumerSlot
+
+
+class ConcurrentReceiver(SettlingReceiver):
+    """Receives from a queue or a shared durable subscription, as `ReceiverSpec.concurrency` and `group_size` allow."""
+
+    def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
+        super().__init__(context, spec, sink)
+        self._pool = SessionPool(context, self, self._ledger, self._lock, context.max_sessions)
+        self._scheduler = SessionScheduler(  # guarded by the lock
+            self._ledger, self._closing_occasions, context.poll_milliseconds / 1000, keeps_order=spec.concurrency == 1
+        )
+        self._pump: Pump | None = None
+        self._dispatcher = SerialExecutor(context, "dispatcher")
+        """Starts the operations that follow a request or a settlement while the receiver's executor is waiting in Java."""
+        self._is_dispatch_queued = False
+        self._opener = SerialExecutor(context, "opener")
+        self._failed_tasks: deque[Result] = deque()
+        """The tasks that never reached the pump, because their consumers could not be created."""
+
+    def open(self) -> None:
+        super().open()
+        self._pump = Pump(self._context, self._create_decoder)
+
+    def resume(self) -> None:
+        with self._lock:
+            self._queue_dispatch()
+
+    def withdraw(self) -> int:
+        with self._lock:
+            count = max(0, self._total_requested - self._total_served - self._scheduler.promised)
+            self._total_served += count
+        return count
+
+    @waits
+    def drain(self, deadline: float | None) -> WaitSteps[None]:
+        with self._lock:  # end the demand now, so that the polls in progress are the last ones
+            self._total_served = self._total_requested
+        future = self.executor.submit(self._free_buffered_messages)
+        yield from future.wait_in_steps(deadline, f"receiving from {display_name(self.spec.destination)}")
+
+    def pending_settlements(self) -> list[SignalSafeFuture[None]]:
+        with self._lock:
+            pending = self._ledger.ending()
+
+        def have_ended() -> bool:
+            return all(record.transactions > count or not record.ending for record, count in pending.items())
+
+        return [self.executor.submit(partial(self._collect_until, have_ended))] if pending else []
+
+    def dispose(self) -> None:
+        with self._lock:
+            self.is_closed = self.is_disposed = True
+        self._collect_until(lambda: self._scheduler.is_idle)
+        super().dispose()
+        self._pool.closed()
+        if self._pump is not None:
+            self._pump.close()
+        self._dispatcher.release_thread()
+        self._opener.release_thread()
+
+    def _free_buffered_messages(self) -> None:
+        self._collect_until(lambda: self._scheduler.has_stopped_polling or self._has_demand())
+
+    def _detach(self) -> None:
+        if not self.is_disposed:
+            self._collect_until(lambda: self._scheduler.is_idle)
+            super()._detach()
+
+    def _schedule_finish(self, record: Record) -> None:
+        self._scheduler.settled(record)
+        self._queue_dispatch()
+
+    def _recover(self, error: JmsClientError) -> None:
+        """Do nothing, because `_on_failed_receive` recovers the one session that has failed."""
+
+    # -- starting operations, on any of the backend's threads ---------------------------------------------------------
+
+    def _queue_dispatch(self) -> None:
+        if not self._is_dispatch_queued:
+            self._is_dispatch_queued = True
+            (self._dispatcher if self._is_polling else self.executor).post(self._dispatch)
+
+    def _dispatch(self) -> None:
+        """Start the operations that are due."""
+        group_size = min(MAX_BATCH, self.spec.group_size()) if self.spec.group_size and self._context.has_transactions else 1
+        needed = math.ceil(self.spec.concurrency / group_size) if self.spec.concurrency > 1 else math.inf
+        # If sessions are scarce, use none to receive ahead. If one is required elsewhere, let all but one become free.
+        sessions = self._context.sessions
+        max_in_use = 1 if sessions.has_shortage else needed if sessions.is_contended else math.inf
+        with self._lock:
+            self._is_dispatch_queued = False
+            demand = self._total_requested - self._total_served if self._has_demand() else 0
+            plan = self._scheduler.plan(
+                demand, time.monotonic(), group_size=group_size, max_in_use=max_in_use, can_grow=self._pool.can_grow
+            )
+            if not (self._is_polling or self._scheduler.is_idle):
+                self._is_polling = True
+                self.executor.post(self._poll)
+        if demand and max_in_use < math.inf:
+            self._dispatcher.post_later(SHARE_INTERVAL, self._dispatch)
+        if plan.opens_session:
+            self._opener.post(partial(self._open_session, needed))
+        self._start(plan)
+
+    def _start(self, plan: Plan[ConsumerSlot]) -> None:
+        ready = []
+        for task in plan.tasks:
+            if task.limit and task.record.session.consumer is None:
+                task.record.session.executor.post(partial(self._start_with_new_consumer, task))
+            else:
+                ready.append(task)
+        if ready:
+            self._open_pump.submit(ready)
+        for record in plan.to_finish:
+            record.session.executor.post(partial(self._finish_and_report, record))
+        for record in plan.consumers_to_close:
+            record.session.executor.post(partial(self._close_consumer_and_report, record))
+
+    @property
+    def _open_pump(self) -> Pump:
+        assert self._pump is not None
+        return self._pump
+
+    def _start_with_new_consumer(self, task: Task[ConsumerSlot]) -> None:
+        slot, pump = task.record.session, self._open_pump
+        try:
+            self._consumer_of(slot)
+        except Exception as error:  # noqa: BLE001  # the error is handled as a failed receive
+            self._failed_tasks.append(Result(task, [], receive_error=error))
+            pump.wake()
+        else:
+            pump.attach(slot)
+            pump.submit([task])
+
+    def _open_session(self, needed: float) -> None:
+        self._pool.grow(is_needed=len(self._ledger.records) < needed)
+        self._report(self._scheduler.session_opened)
+
+    def _finish_and_report(self, record: Record) -> None:
+        self._finish(record)
+        self._report(partial(self._scheduler.finished, record))
+
+    def _close_consumer_and_report(self, record: Record) -> None:
+        record.session.close_consumer()
+        self._report(partial(self._scheduler.consumer_closed, record))
+
+    def _report(self, event: Callable[[], None]) -> None:
+        with self._lock:
+            event()
+        self._dispatch()
+        self._open_pump.wake()  # `_collect_until` may be waiting for this event
+
+    # -- collecting results, on the receiver's executor ---------------------------------------------------------------
+
+    def _poll(self) -> None:
+        if not self._scheduler.is_idle:
+            self._fetch()
+        with self._lock:
+            self._is_polling = not self._scheduler.is_idle
+            if self._is_polling:
+                self.executor.post(self._poll)
+            elif self.is_closed and not self.is_disposed:
+                self.executor.post(self._detach)
+
+    def _collect_until(self, condition: Callable[[], bool]) -> None:
+        while True:
+            self._context.check()
+            with self._lock:
+                if condition():
+                    return
+            self._fetch()
+
+    def _fetch(self) -> None:
+        """Wait for the results of tasks, deliver their messages, and start the next operations."""
+        are_handlers_busy = sum(record.unsettled for record in tuple(self._ledger.records)) >= max(2, self.spec.concurrency)
+        results = list(self._open_pump.collect(lingers=are_handlers_busy))
+        results += [self._failed_tasks.popleft() for _ in range(len(self._failed_tasks))]
+        arrivals = [arrival for result in results for arrival in self._record(result)]
+        if arrivals:
+            self._sink.delivered(arrivals)
+        if self._context.sessions.has_shortage:
+            self._pool.shrink()
+        self._dispatch()
+
+    def _record(self, result: Result) -> list[Arrival]:
+        """Apply the result of a task, and return the messages to deliver."""
+        task, scheduler, now = result.task, self._scheduler, time.monotonic()
+        record, slot = task.record, task.record.session
+        if result.commit_error is not None:
+            self._report_failed_settlement(self._diagnose(result.commit_error))
+            slot.reset()
+        if task.commits:
+            slot.forget_work()
+            with self._lock:
+                scheduler.committed(record, now)
+        if not task.limit:
+            return []
+        arrivals = [self._arrival(received, record) for received in result.messages]
+        if arrivals:
+            slot.hold(self._open_pump.decoder_of(slot))
+            self._count_message()
+        else:
+            self._messages_since_empty_poll = 0
+        if result.receive_error is not None:
+            self._on_failed_receive(record, self._diagnose(result.receive_error), has_messages=bool(arrivals))
+        elif self._problem is not None and not self._is_backing_off:
+            self._clear_problem()
+        with self._lock:
+            scheduler.polled(record, arrivals, now, timed_out=result.timed_out)
+            self._total_served = min(self._total_served + len(arrivals), self._total_requested)
+        return arrivals
+
+    def _on_failed_receive(self, record: Record, error: JmsClientError, *, has_messages: bool) -> None:
+        if has_messages:
+            self._doubt_transaction(record, error)
+        else:
+            self._recover_session(record, error)
+        with self._lock:
+            self._scheduler.slow_down()
+        if not self._is_backing_off:  # the other polls in progress probably fail too
+            self._fail(error)
