@@ -122,9 +122,13 @@ class Buffer:
 
     def set_window(self, window: int) -> None:
         """Set the window in messages. Call this before the first request."""
-        self.window = window
         self.max_prefetched = window
         """The limit on buffered and requested messages. A trigger may set it lower than the window."""
+        self.resize(window)
+
+    def resize(self, window: int) -> None:
+        """Change the window for later requests. Messages that are already requested still arrive."""
+        self.window = window
         self._refill_threshold = min(window - 1, window * self._refill_percent // 100)
         self._update_refill_mark()
 

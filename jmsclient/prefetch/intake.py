@@ -115,6 +115,12 @@ class Intake:
         self.buffer.set_window(window)
         self.take_on_arrival = take_on_arrival
 
+    def resize(self, window: int) -> None:
+        """Change the window of a running intake, and request any messages that now fit."""
+        with self._lock:
+            self.buffer.resize(window)
+        self.top_up()
+
     def attach(self, receiver: Receiver, records_hand_over: Callable[[], bool] | None = None) -> None:
         """Set the receiver on which messages are requested and settled. This does not request any yet.
 

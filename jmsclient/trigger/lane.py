@@ -24,7 +24,7 @@ from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Arrival, QueueReadAhead, Receiver, Transport
+from jmsclient.transport.contract import Arrival, QueueReadAhead, Receiver, ReceiverSpec, Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.binding import takes_async_session
 from jmsclient.trigger.declaration.spec import Declaration
@@ -33,6 +33,7 @@ from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.pipeline.build import MessageSource, build_pipeline
+from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.state.context import TriggerContext
@@ -79,8 +80,8 @@ class Lane:
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
-        declaration = _with_window(declaration, capabilities)
         spec = receiver_spec(declaration, capabilities)
+        declaration, window = _with_window(declaration, capabilities, spec)
         transport = transport_for(declaration, spec, transport, urls, request_timeout)
         queue = ask_queue(transport, declaration.destination, deadline)
         self._transaction: HandlerTransaction | None = None
@@ -121,6 +122,8 @@ class Lane:
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
         spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role, resume=resume)
+        if window is not None:
+            spec = replace(spec, concurrency=window.concurrency, group_size=window.group_size if window.may_group else None)
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:
@@ -154,6 +157,7 @@ class Lane:
             error_destination=receiver.error_destination,
             idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
+            session_window=None if decision.used else window,
         )
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
@@ -243,13 +247,15 @@ def _warn_of_locking_timeout(declaration: Declaration) -> None:
             emit("trigger", "timeout_keeps_lock", text, level=logging.WARNING, trigger=declaration.name)
 
 
-def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declaration:
-    """Return the declaration with its window (`prefetch`) adjusted to the provider's capabilities.
+def _with_window(
+    declaration: Declaration, capabilities: Capabilities, spec: ReceiverSpec
+) -> tuple[Declaration, SessionWindow | None]:
+    """Return the declaration with its window (`prefetch`) adjusted to the provider, and its `SessionWindow` if it needs one.
 
     Raises ConfigurationError if the trigger needs more messages than a receiver can hold.
     """
     if declaration.transacted and capabilities.commit_takes_delivered:
-        return replace(declaration, prefetch=1)
+        return replace(declaration, prefetch=1), None
     limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity
     if limit is not None and needed > limit:
         raise ConfigurationError(
@@ -257,13 +263,10 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
             f"but this connection allows {limit} per "
             "consumer; lower concurrency, batch or prefetch, or raise the connection's limit"
         )
-    window = declaration.window
-    if declaration.prefetch is None and not capabilities.prefetch_by_default:
-        # Use a larger window with `order_by`, because messages that wait behind another with the same key keep no handler busy.
-        window = needed if declaration.order_key is None else 4 * needed
-    elif limit is None or window <= limit:
-        return declaration
-    return replace(declaration, prefetch=min(window, limit or window))
+    if not capabilities.prefetch_by_default:
+        window = SessionWindow(declaration, limit, is_shareable=spec.kind in ("queue", "shared_durable"))
+        return replace(declaration, prefetch=window.limit), window
+    return (declaration if limit is None or declaration.window <= limit else replace(declaration, prefetch=limit)), None
 
 
 def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:

@@ -32,6 +32,7 @@ from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
 from jmsclient.trigger.pipeline.sends import PendingSends
+from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.pipeline.suspension import MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.waker import Waker
@@ -62,6 +63,8 @@ class MessageSource:
     """Seconds after which an unused buffer is released, or 0 for never (RA-13)."""
     before_calls: Callable[[Sequence[WorkItem | ResolverCall]], None] | None = None
     """Called after the hand-over of messages, and before their calls start."""
+    session_window: SessionWindow | None = None
+    """The window of a lane on a Java client that neither reads ahead nor is transacted."""
 
 
 def build_pipeline(
@@ -90,11 +93,13 @@ def build_pipeline(
         is_handler_running=lambda: executor.busy > 0,
     )
     suspension = Suspension(context, in_flight, lane_group, capabilities)
-    deferred = DeferredMessages(context, in_flight, waker.wake, capabilities().hold_limit)
+    deferred = DeferredMessages(
+        context, in_flight, waker.wake, capabilities().hold_limit, holds_whole_window=not capabilities().prefetch_by_default
+    )
     decided = DecidedCopies(
         context, in_flight, polls=is_first, can_commit=lambda: transaction is None or not transaction.is_disconnected()
     )
-    flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout)
+    flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout, source.session_window)
     leases = Leases(context, in_flight)
     history_status = HistoryStatus(declaration, in_flight)
 
@@ -177,6 +182,7 @@ def build_pipeline(
         intake=intake,
         admission=admission,
         claim_batcher=claim_batcher,
+        history_status=history_status,
         outage=outage,
         ready=ready,
         before_calls=source.before_calls,

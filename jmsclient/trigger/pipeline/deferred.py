@@ -27,14 +27,21 @@ from jmsclient.trigger.state.work_item import WorkItem
 class DeferredMessages:
     """Holds messages until they are due to be checked again or released.
 
-    At most half the window may wait. Any further message is released at once, and fetching pauses until a message is due.
+    At most half the window may wait. Any further message is released at once, and fetching pauses until a message is due. On a
+    Java client the whole window may wait, because each release would use up a delivery (IF-46).
 
     Another delivery of a message that runs in this trigger is due as soon as that run ends. `hold_limit` is the broker's limit in
     seconds for unacknowledged messages. A message is released after half that time, counted from its arrival (RA-15).
     """
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, wake: Callable[[], None], hold_limit: float | None = None
+        self,
+        context: TriggerContext,
+        in_flight: InFlight,
+        wake: Callable[[], None],
+        hold_limit: float | None = None,
+        *,
+        holds_whole_window: bool = False,
     ) -> None:
         """Create an empty collection. `wake` wakes the pipeline."""
         self._in_flight = in_flight
@@ -42,7 +49,8 @@ class DeferredMessages:
         self._declaration = context.declaration
         self._intake = in_flight.intake
         self._wake = wake
-        self._max_size = max(1, context.declaration.window // 2)
+        window = context.declaration.window
+        self._max_size = max(window, self._intake.buffer.window) if holds_whole_window else max(1, window // 2)
         self._max_hold = math.inf if hold_limit is None else hold_limit / 2
         self._has_paused_fetching = False
         self._sequence = count()
@@ -62,9 +70,14 @@ class DeferredMessages:
     def __len__(self) -> int:
         return len(self._duplicates) + len(self._failed)
 
+    @property
+    def has_room(self) -> bool:
+        """Whether another message may be deferred."""
+        return len(self) < self._max_size
+
     def _pause_if_full(self) -> bool:
         """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""
-        if len(self) < self._max_size:
+        if self.has_room:
             return False
         self._intake.stop()
         self._has_paused_fetching = True

@@ -9,7 +9,7 @@ Requires the pipeline lock. Rules: RA-13, RA-15, RA-9.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from jmsclient.destination import display_name
@@ -19,6 +19,8 @@ from jmsclient.prefetch.overdue import OverdueReleaser
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.rate_limiter import RateLimiter
@@ -34,15 +36,22 @@ class PrefetchPacer:
     """Adapts the number of prefetched messages to the handlers' throughput.
 
     With an explicit `prefetch` or with `read_ahead`, the whole window is requested at once, unless there is a rate limit.
+    `receives_ahead` is whether a `SessionWindow` may exceed the handlers' capacity, which is always paced.
     """
 
     def __init__(
-        self, declaration: Declaration, buffer: Buffer, *, read_ahead: bool, rate_limiter: RateLimiter | None = None
+        self,
+        declaration: Declaration,
+        buffer: Buffer,
+        *,
+        read_ahead: bool,
+        rate_limiter: RateLimiter | None = None,
+        receives_ahead: bool = False,
     ) -> None:
         self._buffer = buffer
         self._min_prefetch = declaration.batch
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
-        self.is_active = rate_limiter is not None or (declaration.prefetch is None and not read_ahead)
+        self.is_active = rate_limiter is not None or receives_ahead or (declaration.prefetch is None and not read_ahead)
         self._period_start = 0.0
         self._taken_at_start = 0  # messages taken from the buffer before the current period
         self._taken_last_period = 0
@@ -72,7 +81,12 @@ class FlowControl:
     """
 
     def __init__(
-        self, context: TriggerContext, in_flight: InFlight, capabilities: Callable[[], Capabilities], idle_timeout: float
+        self,
+        context: TriggerContext,
+        in_flight: InFlight,
+        capabilities: Callable[[], Capabilities],
+        idle_timeout: float,
+        session_window: SessionWindow | None = None,
     ) -> None:
         declaration = context.declaration
         name = declaration.name
@@ -85,8 +99,15 @@ class FlowControl:
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {display_name(name)!r}", fields={"trigger": name}
         )
         self._pacer = PrefetchPacer(
-            context.declaration, intake.buffer, read_ahead=intake.take_on_arrival, rate_limiter=context.rate_limiter
+            context.declaration,
+            intake.buffer,
+            read_ahead=intake.take_on_arrival,
+            rate_limiter=context.rate_limiter,
+            receives_ahead=session_window is not None and session_window.may_receive_ahead,
         )
+        self.session_window = session_window
+        if session_window is not None:
+            intake.resize(session_window.minimum)
         self._rate_limited = context.rate_limiter is not None
         self._max_hold = self._overdue.max_hold_time
         self._oldest_arrived_at = 0.0
@@ -103,6 +124,17 @@ class FlowControl:
         if self._overdue.interval and now >= self._check_at and self._intake.buffered:
             self._release_overdue(now)
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
+            self._drain_again()
+
+    def fit_window(self, history: HistoryStatus, waiting: Iterable[Arrival]) -> None:
+        """Resize a `SessionWindow`. `waiting` are the messages that wait for a retry, a lease or their release."""
+        window, buffer = self.session_window, self._intake.buffer
+        assert window is not None
+        received_ahead = window.receives_ahead
+        size = window.fit(history, sum(id(arrival) in buffer.checked_out for arrival in waiting))
+        if size != buffer.window:
+            self._intake.resize(size)
+        if received_ahead and not window.receives_ahead and buffer.granted:
             self._drain_again()
 
     def pause_fetching(self) -> bool:

@@ -33,6 +33,7 @@ from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.history_outage import HistoryOutage
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
@@ -57,6 +58,7 @@ class PipelineParts:
     intake: Intake
     admission: AdmissionControl
     claim_batcher: ClaimBatcher
+    history_status: HistoryStatus
     outage: HistoryOutage
     ready: list[WorkItem | ResolverCall]
     """The calls to start at the end of this iteration."""
@@ -332,6 +334,9 @@ class Pipeline:
         parts.outage.exchange(now)
         if parts.batch_order is not None:
             parts.batch_order.restrict(parts.ready)
+        if (window := parts.flow_control.session_window) is not None:
+            window.observe(parts.ready)
+            parts.flow_control.fit_window(parts.history_status, parts.deferred.arrivals + parts.policy_runner.waiting_arrivals)
         in_flight.settle()
         if admission.one_per_commit:
             if self.is_occupied:

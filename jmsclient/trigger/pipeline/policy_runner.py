@@ -13,7 +13,7 @@ from random import random
 from typing import Any
 
 from jmsclient.history.entries import Claim, Reply
-from jmsclient.transport.contract import RELEASE, Verb
+from jmsclient.transport.contract import RELEASE, Arrival, Verb
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.execution.dead_letters import DeadLetterSender
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
@@ -120,6 +120,11 @@ class PolicyRunner:
 
     def deadlines(self) -> list[float]:
         return [due for due, _ in self._waits.values()] + list(self._resolver_deadlines.values())
+
+    @property
+    def waiting_arrivals(self) -> list[Arrival]:
+        """The messages whose policies wait for a time, such as that of a retry."""
+        return [item.arrival for item in self._waits]
 
     def interrupt(self) -> None:
         """End the interruptible waits, because the trigger is stopping."""
@@ -237,4 +242,4 @@ class PolicyRunner:
     def _can_wait_for_original(self, item: WorkItem) -> bool:
         """Return whether the message's other delivery runs in this trigger, whose end then ends the wait, and there is room."""
         is_own_run = item.entry is not None and self._in_flight.duplicate_waiters.has_issued(item.entry.token)
-        return is_own_run and len(self._deferred) < self._declaration.window // 2
+        return is_own_run and self._deferred.has_room

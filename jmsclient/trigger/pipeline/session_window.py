@@ -1,0 +1,67 @@
+"""Decides how many messages a trigger holds on a Java client, where each takes a JMS session and each release counts as a delivery.
+
+A message that is received but not started is redelivered after a crash, and only a history can then tell that it is New. So the
+window exceeds the handlers' capacity only as far as the history makes that safe.
+
+Rules: IF-46.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+
+ORDERED_FACTOR = 4
+"""Enlarges the window with `order_by`, because messages that wait behind another with the same key keep no handler busy."""
+
+
+class SessionWindow:
+    """The window of one lane, which follows its history and its waiting messages.
+
+    Args:
+        declaration: The trigger.
+        max_unsettled: The number of messages that a receiver can hold, or None.
+        is_shareable: Whether the source allows several consumers, as a queue or a shared durable subscription does.
+    """
+
+    def __init__(self, declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool) -> None:
+        has_history, is_keyed = declaration.history is not None, declaration.order_key is not None
+        needed = declaration.prefetch or declaration.capacity * (ORDERED_FACTOR if is_keyed else 1)
+        largest = declaration.window if has_history and not declaration.serial else needed
+        self.limit = min(largest, max_unsettled or largest)
+        """The most messages that the lane ever holds."""
+        self.minimum = min(needed, self.limit)
+        is_parallel = is_shareable and declaration.concurrency > 1 and not is_keyed
+        self.concurrency = declaration.capacity if is_parallel else 1
+        """The value for `ReceiverSpec.concurrency`."""
+        self.may_receive_ahead = is_parallel and declaration.durable and declaration.batch == 1 and self.minimum < self.limit
+        self.receives_ahead = False
+        self.may_group = is_shareable and declaration.batch > 1 and has_history and declaration.on_error != "redeliver"
+        self._batch = declaration.batch
+        self._is_checked = True
+        self._was_skipped = False  # whether a message has ever run unchecked, because it had no id or was not persistent
+        self._is_cautious = True  # whether the history may have lost entries, according to the last new message's claim (TR-53)
+
+    def group_size(self) -> int:
+        """Return how many messages may share a commit. After a rollback, the history must recognise those that have run."""
+        return self._batch if self._is_checked else 1
+
+    def observe(self, calls: Iterable[WorkItem | ResolverCall]) -> None:
+        """Learn from the calls that are about to start whether the history would recognise a redelivery."""
+        for item in calls:
+            if not isinstance(item, WorkItem) or item.entry is not None or item.retries or item.unrecorded:
+                continue
+            if item.claimed:
+                self._is_cautious = item.history_lost
+            else:
+                self._was_skipped = True
+
+    def fit(self, history: HistoryStatus, waiting: int) -> int:
+        """Return the window, given the number of messages that wait for a retry or a lease and so need no handler."""
+        self._is_checked = not (self._was_skipped or history.is_bypassed)
+        is_trusted = self._is_checked and history.probe_at is None and not self._is_cautious
+        self.receives_ahead = self.may_receive_ahead and is_trusted
+        return self.limit if self.receives_ahead else min(self.limit, self.minimum + waiting)
