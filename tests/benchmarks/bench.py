@@ -29,6 +29,7 @@ import bench_outbox
 import bench_parked
 import bench_selector
 import bench_sends
+import bench_spring
 import bench_sql
 import bench_testing
 import bench_trigger
@@ -62,6 +63,7 @@ MODULES = (
     bench_aio,
     bench_artemis_untargeted,
     bench_jvm,
+    bench_spring,
 )
 
 

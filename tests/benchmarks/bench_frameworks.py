@@ -101,7 +101,7 @@ def urls(*, delayed):
     if not delayed:
         return direct
     ports = [urlsplit(url).port for url in direct.values()]
-    proxy = _resources.enter_context(program("delaying_proxy.py", *ports, stdout=subprocess.PIPE, text=True))
+    proxy = _resources.enter_context(program("delaying_proxy.py", 1, *ports, stdout=subprocess.PIPE, text=True))
     routes = zip(direct.items(), ports, proxy.stdout.readline().split(), strict=True)
     return {name: url.replace(f":{port}", f":{proxied}") for (name, url), port, proxied in routes}
 

@@ -1,4 +1,4 @@
-"""A loopback proxy that delays servers' responses by about 1 ms. Takes their ports and prints its own, in the same order."""
+"""A loopback proxy that delays servers' responses. Takes the milliseconds and their ports, and prints its own in the same order."""
 
 import select
 import socket
@@ -7,10 +7,11 @@ import time
 from collections import deque
 from contextlib import suppress
 
-DELAY = 0.0009  # the proxy itself adds the rest
+OWN_DELAY = 0.0001
 
 
-def serve(ports):
+def serve(milliseconds, *ports):
+    delay = milliseconds / 1000 - OWN_DELAY
     listeners = {socket.create_server(("127.0.0.1", 0), backlog=512): port for port in ports}
     print(*(listener.getsockname()[1] for listener in listeners), flush=True)
     routes, delayed = {}, deque()
@@ -19,7 +20,7 @@ def serve(ports):
         for source in select.select([*listeners, *routes], [], [], timeout)[0]:  # epoll would round to whole milliseconds
             if source in listeners:
                 client, server = source.accept()[0], socket.create_connection(("127.0.0.1", listeners[source]))
-                routes |= {client: (server, 0), server: (client, DELAY)}
+                routes |= {client: (server, 0), server: (client, delay)}
                 for end in (client, server):
                     end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             elif source in routes:
@@ -45,4 +46,4 @@ def forward(source, routes, delayed):
 
 
 if __name__ == "__main__":
-    serve(map(int, sys.argv[1:]))
+    serve(*map(int, sys.argv[1:]))

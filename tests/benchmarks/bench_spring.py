@@ -1,0 +1,151 @@
+"""A worker on Artemis's Java client, against Spring's DefaultMessageListenerContainer on the same client.
+
+Each run starts a new worker with 16 handlers on a queue full of persistent 300-byte JSON orders. A proxy delays the broker's
+responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it received.
+Run as a program, this file is our worker. Needs Linux.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import json
+import mmap
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from functools import cache, partial
+from pathlib import Path
+
+from artemis_setup import BenchArtemis, new_queue
+from bench_frameworks import order, program, wait
+from bench_pairs import BenchmarkSkipped, Ratio, Size
+from bench_trigger import flushed, redis_port
+
+import jmsclient
+from jmsclient.history import open_history
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
+from tests.support.brokers.launching import NotAvailable, compiled
+
+JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
+CONCURRENCY, WARM_UP, WINDOW = 16, 5.0, 2.0
+TARGETS = {(5, "wait"): 1.1, (5, "send"): 0.8, (1, "wait"): 0.9, (1, "send"): 0.7}
+"""The ratio to reach, by the delay in milliseconds and the handler."""
+_resources = ExitStack()
+atexit.register(_resources.close)
+
+
+@cache
+def broker() -> BenchArtemis:
+    """Start a broker that is not pinned to a core, and that writes its journal without waiting for the disk."""
+    if sys.platform != "linux":
+        raise BenchmarkSkipped("needs Linux")
+    server = BenchArtemis(Path(_resources.enter_context(tempfile.TemporaryDirectory())), persistent=True)
+    try:
+        server.prepare()
+    except NotAvailable as reason:
+        raise BenchmarkSkipped(f"Artemis cannot be started here: {reason}") from reason
+    file = server.folder / "etc" / "broker.xml"
+    file.write_text(file.read_text().replace("<journal-datasync>true<", "<journal-datasync>false<"))
+    _resources.callback(server.kill)
+    server.start()
+    return server
+
+
+@cache
+def delayed_port(milliseconds: int) -> int:
+    proxy = _resources.enter_context(program("delaying_proxy.py", milliseconds, broker().port, stdout=subprocess.PIPE))
+    return int(proxy.stdout.readline())
+
+
+def start_worker(stack: ExitStack, kind: str, port: int, queue: str, handler: str, tally: Path, log) -> subprocess.Popen:
+    arguments = [str(value) for value in (port, redis_port(), queue, handler, CONCURRENCY, tally)]
+    try:
+        if kind == "spring":
+            classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker-6.2.5")
+            command = ["java", "-cp", classpath, "SpringWorker", *arguments]
+        else:
+            command = [sys.executable, __file__, kind, str(fetch(ARTEMIS_CLIENT)), *arguments]
+    except NotAvailable as reason:
+        raise BenchmarkSkipped(str(reason)) from reason
+    process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
+    stack.callback(process.kill)
+    return process
+
+
+def discard(connection: jmsclient.Connection, queue: str) -> None:
+    with suppress(jmsclient.JmsClientError):  # a run that failed may not have created the queue
+        connection.administration.pause_consumption(queue)
+        connection.administration.drain(queue)
+
+
+def rate(kind: str, milliseconds: int, handler: str, size: Size) -> float:
+    """Measure one new worker after a warm-up, and stop before its queue runs empty."""
+    port, queue, count = delayed_port(milliseconds), new_queue(), max(2000, size.messages // 2)
+    flushed()
+    with open_history(f"redis://127.0.0.1:{redis_port()}") as history:
+        history.trust()
+    with ExitStack() as stack:
+        connection = stack.enter_context(jmsclient.connect(broker().url))
+        texts = (jmsclient.Message(json.dumps(order(number)), properties={"uuid": str(number)}) for number in range(count))
+        for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
+            stack.callback(discard, connection, name)
+        connection.create_session().create_producer(queue).send_many(texts)
+        tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
+        tally.write_bytes(bytes(count))
+        worker = start_worker(stack, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
+
+        def handled() -> int:
+            return tally.read_bytes().count(1)
+
+        wait(lambda: handled() or worker.poll() is not None, 60)
+        wait(lambda: handled() > 0.5 * count, WARM_UP)
+        before, started = handled(), time.monotonic()
+        wait(lambda: handled() > 0.95 * count, WINDOW)
+        done, seconds = handled() - before, time.monotonic() - started
+        if not done:
+            raise BenchmarkSkipped(f"{kind} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
+        return done / seconds
+
+
+RATIOS = tuple(
+    Ratio(
+        name=f"Artemis {delay} ms away, Java client: {kind} handlers {'wait 5 ms' if handler == 'wait' else 'send'}, to Spring JMS",
+        ours=partial(rate, kind, delay, handler),
+        theirs=partial(rate, "spring", delay, handler),
+        target=target,
+        pairs=3,
+    )
+    for (delay, handler), target in TARGETS.items()
+    for kind in ("plain", "async")
+)
+
+
+def work(kind: str, jars: str, port: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
+    worker = jmsclient.Worker(f"artemis://127.0.0.1:{port}?classpath={jars}", history=f"redis://127.0.0.1:{redis}")
+    tally, waits = mmap.mmap(os.open(file, os.O_RDWR), 0), handler == "wait"
+
+    def finish(order: dict, delivery: jmsclient.Delivery) -> None:
+        if not waits:
+            delivery.send(f"{queue}.output", order)
+        tally[order["id"]] = 1
+
+    def book(order: dict, delivery: jmsclient.Delivery) -> None:
+        if waits:
+            time.sleep(0.005)
+        finish(order, delivery)
+
+    async def book_async(order: dict, delivery: jmsclient.Delivery) -> None:
+        if waits:
+            await asyncio.sleep(0.005)
+        finish(order, delivery)
+
+    worker.trigger(queue, concurrency=int(concurrency))(book_async if kind == "async" else book)
+    worker.run()
+
+
+if __name__ == "__main__":
+    work(*sys.argv[1:])

@@ -1,0 +1,70 @@
+import jakarta.jms.JMSException;
+import jakarta.jms.MessageProducer;
+import jakarta.jms.Session;
+import jakarta.jms.TextMessage;
+import java.io.RandomAccessFile;
+import java.nio.MappedByteBuffer;
+import java.nio.channels.FileChannel;
+import java.util.concurrent.locks.LockSupport;
+import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
+import org.springframework.jms.listener.DefaultMessageListenerContainer;
+import org.springframework.jms.listener.SessionAwareMessageListener;
+import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.JedisPooled;
+import redis.clients.jedis.params.SetParams;
+
+/**
+ * The peer of bench_spring.py: Spring's listener container, with a transacted session per thread and duplicate detection in Redis.
+ *
+ * <p>Arguments: the broker's port, Redis's port, the queue, the handler ("wait" or "send"), the concurrency and the tally file.
+ */
+public final class SpringWorker implements SessionAwareMessageListener<TextMessage> {
+    private final ThreadLocal<MessageProducer> producers = new ThreadLocal<>();
+    private final JedisPooled redis;
+    private final String queue;
+    private final boolean sends;
+    private final MappedByteBuffer tally;
+
+    private SpringWorker(JedisPooled redis, String queue, boolean sends, MappedByteBuffer tally) {
+        this.redis = redis;
+        this.queue = queue;
+        this.sends = sends;
+        this.tally = tally;
+    }
+
+    @Override
+    public void onMessage(TextMessage message, Session session) throws JMSException {
+        String id = message.getStringProperty("uuid"), order = message.getText();
+        if (redis.set(id, "processing", SetParams.setParams().nx().ex(30)) == null) return;
+        if (sends) {
+            if (producers.get() == null) producers.set(session.createProducer(session.createQueue(queue + ".output")));
+            producers.get().send(session.createTextMessage(order));
+        } else {
+            LockSupport.parkNanos(5_000_000);
+        }
+        tally.put(Integer.parseInt(id), (byte) 1);
+        redis.set(id, "completed", SetParams.setParams().ex(600));
+    }
+
+    public static void main(String[] arguments) throws Exception {
+        int concurrency = Integer.parseInt(arguments[4]);
+        ConnectionPoolConfig pool = new ConnectionPoolConfig();
+        pool.setMaxTotal(concurrency);
+        pool.setMaxIdle(concurrency);
+        JedisPooled redis = new JedisPooled(pool, "127.0.0.1", Integer.parseInt(arguments[1]));
+        FileChannel file = new RandomAccessFile(arguments[5], "rw").getChannel();
+        MappedByteBuffer tally = file.map(FileChannel.MapMode.READ_WRITE, 0, file.size());
+
+        // Prefetch is off on both sides, because IBM MQ never reads persistent messages ahead.
+        String url = "tcp://127.0.0.1:" + arguments[0] + "?consumerWindowSize=0";
+        DefaultMessageListenerContainer container = new DefaultMessageListenerContainer();
+        container.setConnectionFactory(new ActiveMQConnectionFactory(url));
+        container.setDestinationName(arguments[2]);
+        container.setSessionTransacted(true);
+        container.setConcurrentConsumers(concurrency);
+        container.setMessageListener(new SpringWorker(redis, arguments[2], arguments[3].equals("send"), tally));
+        container.afterPropertiesSet();
+        container.start();
+        Thread.currentThread().join();
+    }
+}

@@ -1,0 +1,12 @@
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+ <modelVersion>4.0.0</modelVersion>
+ <groupId>jmsclient.tests</groupId>
+ <artifactId>spring-worker</artifactId>
+ <version>1</version>
+ <dependencies>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.40.0</version></dependency>
+  <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>6.2.5</version></dependency>
+  <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.2.5</version></dependency>
+  <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version></dependency>
+ </dependencies>
+</project>
