@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -21,6 +22,8 @@ from jmsclient_jvm.tls.stores import STORE_TYPE, KeyStores
 from jmsclient_jvm.tls.warnings import is_first_warning
 
 DEFAULT_PORT = 61616
+_HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|AMQ219013")
+"""Matches the errors for a server that accepted the connection, but did not speak the protocol."""
 
 
 class _ActiveMqProfile(Profile):
@@ -47,6 +50,7 @@ class _ActiveMqProfile(Profile):
                 raise ConfigurationError("set.brokerURL replaces the URL's host and tls=yes; remove one of the two parameters")
             _warn_of_unused_host(endpoint, server, own_url)
         if self._tls is not None:
+            self.timeout_advice = f"remove tls=yes if that port does not use TLS, {self.timeout_advice}"
             return {"factory": self._tls_factory_class, "set.brokerURL": self._tls_url.format(server), **options}
         self.tls_advice = "add tls=yes"
         self.timeout_advice = f"add tls=yes if that port uses TLS, {self.timeout_advice}"
@@ -65,9 +69,8 @@ class _ActiveMqProfile(Profile):
         if not isinstance(error, ConnectionLostError):
             return error
         if self._tls is None or self._stores is None:
-            is_refused = "Connection refused" in str(error) or "AMQ219007" in str(error)
-            is_short_url = endpoint.scheme in self.schemes
-            return error if is_refused or not is_short_url else ConnectionLostError(f"{error}; add tls=yes if that port uses TLS")
+            may_need_tls = endpoint.scheme in self.schemes and _HUNG_UP.search(str(error))
+            return ConnectionLostError(f"{error}; add tls=yes if that port uses TLS") if may_need_tls else error
         host, _, port = self._server.rpartition(":")
         sockets, peer = self._stores.socket_factory(()), str(endpoint)
         return (

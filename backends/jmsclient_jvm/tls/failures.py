@@ -63,7 +63,7 @@ def handshake_error(sockets: Any, host: str, port: int, settings: TlsSettings, p
             socket = sockets.createSocket(plain, host, port, True)
             socket.startHandshake()
         except jpype.JException as exception:
-            text = f"{peer}: the TLS handshake failed ({_root_cause(exception)}); {_advice(settings)}"
+            text = f"{peer}: the TLS handshake failed ({_root_cause(exception)}); {_advice(exception, settings)}"
             return tls_error(exception, settings, peer) or ConnectionLostError(text)
         return _late_alert(socket, settings, peer)
     finally:
@@ -80,7 +80,9 @@ def _late_alert(socket: Any, settings: TlsSettings, peer: str) -> JmsClientError
     return None
 
 
-def _advice(settings: TlsSettings) -> str:
+def _advice(exception: Any, settings: TlsSettings) -> str:
+    if isinstance(exception, jpype.JClass("java.net.SocketTimeoutException")):
+        return _NO_TLS_ADVICE
     certificate = "may require a client certificate" if settings.cert_file is None else "may have refused the client certificate"
     return f"the broker {certificate}; {_NO_TLS_ADVICE}"
 
