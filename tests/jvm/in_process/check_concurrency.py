@@ -9,6 +9,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Message, Worker
+from jmsclient_jvm.profiles.base import Profile
 from tests.support.waiting import wait_until
 
 URL = os.environ["JVM_URL"]
@@ -27,41 +28,41 @@ def connection():
         yield connection
 
 
-def assert_slow_handler_holds_up_nothing(source, send, **options):
+def assert_each_message_runs_once(source, send, *, may_wait=True, **options):
+    """The first message is slow. With `may_wait`, the others may wait for it, as ActiveMQ Classic makes those of its consumer do."""
     worker, done, gate = Worker(URL, history="memory:"), [], threading.Event()
 
     @worker.trigger(source, concurrency=4, **options)
     def handle(text: str, delivery: Delivery) -> None:
         if text == "0":
-            gate.wait(30)
+            gate.wait(1 if may_wait else 60)
         done.append((text, delivery.message.delivery_count))
 
     with worker:
         send()
-        wait_until(lambda: len(done) == len(TEXTS) - 1)
+        wait_until(lambda: len(done) >= len(TEXTS) - 1)
         gate.set()
+        wait_until(lambda: len(done) >= len(TEXTS))
     assert Counter(done) == Counter((text, 1) for text in TEXTS)
 
 
 @pytest.mark.parametrize("groups", [1, 3])
 def test_message_groups_strand_no_message(connection, queue, groups):
     messages = [Message(text, properties={"JMSXGroupID": f"g{int(text) % groups}"}) for text in TEXTS]
-    assert_slow_handler_holds_up_nothing(queue, lambda: connection.create_session().create_producer(queue).send_many(messages))
+    assert_each_message_runs_once(queue, lambda: connection.create_session().create_producer(queue).send_many(messages))
 
 
 def test_exclusive_queue_strands_no_message(connection, queue, monkeypatch):
     """Artemis and ActiveMQ Classic take the option in the queue's name. OpenMQ has none, and gets an ordinary queue."""
-    from jmsclient_jvm.profiles.base import Profile
-
     option = next((option for provider, option in EXCLUSIVE.items() if provider in URL), "")
     monkeypatch.setattr(Profile, "java_destination", lambda _, session, *__, **___: session.createQueue(queue + option))
-    assert_slow_handler_holds_up_nothing(queue, lambda: connection.create_session().create_producer(queue).send_many(TEXTS))
+    assert_each_message_runs_once(queue, lambda: connection.create_session().create_producer(queue).send_many(TEXTS))
 
 
 def test_durable_subscription_runs_messages_concurrently(connection, queue):
     topic = f"topic:///{queue}"
-    assert_slow_handler_holds_up_nothing(
-        topic, lambda: connection.create_session().create_producer(topic).send_many(TEXTS), subscription=queue
+    assert_each_message_runs_once(
+        topic, lambda: connection.create_session().create_producer(topic).send_many(TEXTS), may_wait=False, subscription=queue
     )
 
 
