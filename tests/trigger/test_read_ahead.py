@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
-from jmsclient import Worker
+from jmsclient import Worker, connect
 from jmsclient.events import Event
+from jmsclient.history.entries import Claim, Release
+from jmsclient.history.memory import MemoryHistory
 from jmsclient.options import DefaultReadAhead, WorkerOptions
 from jmsclient.testing import ScriptedBackend
 from tests.support.recorded import named
+from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 READ_AHEAD_QUEUE = f"{Q}?readAheadAllowed=YES"
@@ -53,3 +56,21 @@ def test_trigger_reports_read_ahead_status_and_reason(
     (event,) = named(events, "read_ahead")
     assert (event.fields["status"], event.level) == (status, level)
     assert expected_text in event.text
+
+
+@pytest.mark.rule("TR-64")
+def test_read_ahead_message_outwaits_a_foreign_claim_and_its_duplicate_is_skipped() -> None:
+    """The broker cannot redeliver the message, so it must not be released while the claim is in its way."""
+    history, ran = MemoryHistory(), []
+    key = {"trigger": "t", "id": "1", "source": "uuid", "token": "other"}
+    history.exchange([Claim(**key, owner="elsewhere", lease=60.0)])
+    worker = Worker("embedded:read-ahead", history=history)
+    worker.trigger(READ_AHEAD_QUEUE, name="t", non_persistent="read_ahead", ordered=False)(lambda body: ran.append(body))
+    with connect("embedded:read-ahead") as connection, worker:
+        trigger, producer = worker.triggers["t"], connection.create_session().create_producer(Q, persistent=False)
+        producer.send("tea", properties={"uuid": "1"})
+        wait_until(lambda: trigger.counters["in_progress"])
+        history.exchange([Release(**key)])
+        producer.send("tea", properties={"uuid": "1"})
+        wait_until(lambda: trigger.counters["duplicate"] == 1)
+        assert (ran, trigger.read_ahead.status.name) == (["tea"], "YES")

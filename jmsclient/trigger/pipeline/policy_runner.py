@@ -39,6 +39,8 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 TIMER_SLACK = 0.001
 """Waits that are due within this many seconds of each other end together, so that a batch is retried as a whole."""
+TAKEN_RECHECK_INTERVAL = 0.1
+"""Seconds between the claims of a read-ahead message that is in progress elsewhere. It is short, because the message holds a slot."""
 
 
 class PolicyRunner:
@@ -198,12 +200,17 @@ class PolicyRunner:
                 in_flight.accept_now(item)
             case FinalAction.SETTLED:
                 in_flight.mark_settled(item)
+            case FinalAction.PUT_BACK:
+                in_flight.untrack(item)
+                self._intake.put_back([item.arrival])
             case FinalAction.LEASE_LOST:
                 in_flight.lease_lost(item)
             case MarkCompleted(outcome=outcome):
                 in_flight.complete(item, outcome)
             case Redeliver():
                 self._redeliver(item, action)
+            case Defer(seconds=seconds) if item.is_taken and not self._declaration.transacted and not self._has_own_run(item):
+                self.begin(item, self._recheck_taken(item, seconds))
             case Defer(seconds=seconds):
                 self._decide_later(item, seconds)
 
@@ -231,6 +238,19 @@ class PolicyRunner:
             self._deferred.add_failed(item, redelivery.outcome, redelivery.wait)
         else:
             in_flight.release(item, replace(redelivery.outcome, back_off=redelivery.wait))
+
+    def _has_own_run(self, item: WorkItem) -> bool:
+        """Return whether another delivery of the message is running in this trigger, so that this one is only a copy."""
+        waiters, entry = self._in_flight.duplicate_waiters, item.entry
+        return entry is not None and waiters.has_issued(entry.token) and not waiters.has_run_ended(entry.token)
+
+    def _recheck_taken(self, item: WorkItem, seconds: float) -> PolicySteps:
+        """Keep a read-ahead message until it is claimed again, because a deferred message may be released, and so be lost.
+
+        The claim that is in its way may belong to a dead worker, or be this message's own, whose reply came too late.
+        """
+        yield Wait(min(seconds, TAKEN_RECHECK_INTERVAL), interruptible=False)
+        return Redeliver(RELEASE) if self._in_flight.detached else FinalAction.PUT_BACK
 
     def _decide_later(self, item: WorkItem, seconds: float) -> None:
         self._in_flight.untrack(item)

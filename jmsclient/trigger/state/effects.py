@@ -72,6 +72,8 @@ class FinalAction(Enum):
     """Acknowledge the message before another handler starts, because a copy has replaced it on the same queue."""
     SETTLED = "settled"
     """Stop tracking the message, because its handler's transaction has already consumed or requeued it."""
+    PUT_BACK = "put_back"
+    """Return a read-ahead message to the head of the buffer, so that it is claimed again."""
     LEASE_LOST = "lease_lost"
     """Release the message, because another worker owns its claim (TR-39)."""
 

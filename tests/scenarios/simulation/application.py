@@ -38,7 +38,7 @@ class Application:
 
     def new_order(self) -> Order:
         random = self._world.random
-        persistent = random.random() < (0.3 if self.config.non_persistent == "bypass" else 0.9)
+        persistent = random.random() < (0.3 if self.config.non_persistent != "check" else 0.9)
         order = Order(f"o{len(self.orders) + 1}", random.choice(("Ada", "Grace")), persistent)
         self.orders[order.name] = order
         return order

@@ -68,7 +68,7 @@ class FinalState:
 
     def is_checked(self, order: Order) -> bool:
         """Return whether the order is checked against the history."""
-        return self.config.history and (order.persistent or self.config.non_persistent == "check")
+        return self.config.history and (order.persistent or self.config.non_persistent != "bypass")
 
     def copies(self, order: Order) -> int:
         """Return the number of copies of the order that were sent to the workers."""
@@ -100,7 +100,7 @@ class FinalState:
             or (
                 config.read_ahead
                 and not order.persistent
-                and config.parameter == "transaction"
+                and (config.parameter == "transaction" or order.has_failed)  # a refused dead letter is parked instead
                 and bool(self.faults & REFUSAL_FAULTS)
             )
             or config.expires < 86400
@@ -126,8 +126,14 @@ class FinalState:
             or (config.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > config.max_deliveries)
             or (config.source == "topic" and closed)
             or (config.on_commit and any(run.committed for run in order.runs) and bool(self.faults & (CLOSE_FAULTS | DELAY_FAULTS)))
-            or (config.read_ahead and not order.persistent and (closed or released))
+            or (config.read_ahead and not order.persistent and (closed or released or self.stopped_without_history()))
         )
+
+    def stopped_without_history(self) -> bool:
+        """Return whether a stop has reported that it discarded read-ahead messages, which a history outage had kept waiting."""
+        has_waited = self.config.non_persistent == "read_ahead" and bool(self.faults & LEASE_EXPIRY_FAULTS)
+        events = self.deployment.events  # empty if the schedule has no listener
+        return has_waited and (not events or any(event.name == "discarded" for event in events))
 
     def may_run_again(self, order: Order) -> bool:
         """Return whether a setting accepts a second run of the order."""

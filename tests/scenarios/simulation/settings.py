@@ -37,7 +37,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "history": (0.04, True, (False,)),
     "history_ttl": (0.04, 86400.0, (45.0,)),
     "id_from": (0.2, None, ("properties.order", "function")),
-    "non_persistent": (0.1, "check", ("bypass",)),
+    "non_persistent": (0.15, "check", ("bypass", "read_ahead")),
     "read_ahead": (0.7, False, (True,)),
     "error_destination": (0.1, None, ("errors",)),
     "max_deliveries": (0.1, 100, (2,)),
@@ -105,7 +105,7 @@ def draw_settings(world: World) -> SimpleNamespace:
     if config.transacted or not config.ordered or config.source not in ("queue", "topic"):
         config.order_by = None
     config.monitor &= config.on_retry_failure == "suspend"
-    config.read_ahead &= config.non_persistent == "bypass"
+    config.read_ahead &= config.non_persistent != "check"
     config.batch_wait *= config.batch > 1
     return config
 

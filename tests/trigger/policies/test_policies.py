@@ -202,7 +202,7 @@ def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-28")
-@pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("bypass", 2)])
+@pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("read_ahead", 1), ("bypass", 2)])
 def test_non_persistent_messages_are_checked_for_duplicates_unless_set_to_bypass(
     backend: ScriptedBackend, history: DocumentHistory, setting: Any, runs: int
 ) -> None:
