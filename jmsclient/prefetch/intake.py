@@ -23,6 +23,7 @@ from jmsclient.events import emit
 from jmsclient.prefetch.buffer import Buffer, BufferCounters
 from jmsclient.prefetch.close_report import CloseReport
 from jmsclient.prefetch.losses import LossCallback, LossReporter, report_interrupted
+from jmsclient.prefetch.pacing import ConsumerPacer
 from jmsclient.prefetch.settlement import group_by_receiver, settle_all
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, Arrival, Outcome, Receiver, Verb
@@ -78,6 +79,8 @@ class Intake:
     ) -> None:
         self.buffer = Buffer(window=window, window_bytes=window_bytes, refill=refill, counts_unsettled=counts_unsettled)
         self.queue = self.buffer.queue
+        self.pacer: ConsumerPacer | None = None
+        """Limits the requests of a consumer whose broker counts returned messages. Set it before `start`."""
         self.demand_unknown = False
         self.closed_error: Exception | None = None
         self.idle = on_demand
@@ -184,6 +187,8 @@ class Intake:
                 # two steps, and the buffer would wait forever for messages that were requested from the lost receiver.
                 with self._lock:
                     receiver = self._current_receiver
+                    if self.pacer is not None:
+                        self.pacer.update(self._clock.monotonic())
                     count = 0 if receiver is None else self.buffer.plan_request()
                 if not count or receiver is None:
                     return
@@ -522,6 +527,8 @@ class Intake:
         """
         excluded = set() if predicate is None else {id(arrival) for arrival in self.queue.copy() if not predicate(arrival)}
         with self._lock:
+            if self.pacer is not None:
+                self.pacer.restart()
             kept = self.buffer.release(lambda arrival: not arrival.settled and id(arrival) not in excluded)
         settle_all(kept, RELEASE)
         return len(kept)

@@ -29,6 +29,8 @@ class ConsumerDemand:
             self._intake.request_one()
         elif not self.quiesced:
             self._intake.request_window()
+            if self._intake.pacer is not None:  # the pacer may allow no prefetch at all
+                self._intake.request_one()
 
     @waits
     def drain(self) -> WaitSteps[None]:

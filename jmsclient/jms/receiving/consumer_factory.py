@@ -24,6 +24,7 @@ from jmsclient.jms.receiving.consumer_reader import BlockingReader, ConsumerRead
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead, check_count, checked_flag
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
+from jmsclient.prefetch.pacing import ConsumerPacer
 from jmsclient.selector import compile_selector
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import QueueReadAhead, Receiver, ReceiverSpec, SubscriptionKind
@@ -274,6 +275,9 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         intake.set_window(options.read_ahead_messages, take_on_arrival=True)
     transport = session.context.transport
     intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
+    may_return_unread = not (decision.used or spec.pre_settled or isinstance(spec.destination, TemporaryQueue | TemporaryTopic))
+    if request.prefetch is None and intake.buffer.window and may_return_unread and intake.release_counts(transport.capabilities):
+        intake.pacer = ConsumerPacer(intake.buffer, options.idle_timeout)
     consumer = ConsumerCore(
         session, spec, intake, receiver, decision, create_reader=request.create_reader, close_in_listener=options.close_in_listener
     )

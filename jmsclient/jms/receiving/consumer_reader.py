@@ -285,8 +285,8 @@ class BlockingReader(ConsumerReader):
 
     def _acknowledge_current(self, message: Message) -> None:
         """Implement `message.acknowledge()` in an AUTO or DUPS_OK loop. Any thread may call this."""
-        arrival, session = message.arrival, self._session
-        if arrival is not self._current or self._guard.closed:
+        arrival, session = self._current, self._session
+        if arrival is None or arrival is not message.arrival or self._guard.closed:
             return
         self._acknowledged = arrival
         if arrival.settled:

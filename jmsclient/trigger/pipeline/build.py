@@ -22,6 +22,7 @@ from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.pipeline.admission import AdmissionControl
 from jmsclient.trigger.pipeline.batch_order import BatchOrder
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
+from jmsclient.trigger.pipeline.crash_guard import CrashGuard, needs_crash_guard
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.history_outage import HistoryOutage
@@ -135,6 +136,10 @@ def build_pipeline(
         start=ready.extend,
     )
     outage = HistoryOutage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
+    crash_guard = None
+    if needs_crash_guard(declaration, capabilities(), intake):
+        duplicate_policy.suspects = []
+        crash_guard = CrashGuard(intake, duplicate_policy.suspects, claim_batcher.waiting)
     batch_order = None
     if declaration.serial and declaration.batch > 1 and declaration.same_transaction:
         batch_order = BatchOrder(
@@ -198,6 +203,7 @@ def build_pipeline(
         decided=decided,
         leases=leases,
         flow_control=flow_control,
+        crash_guard=crash_guard,
         suspension=suspension,
         monitor=MonitorPoller(context, in_flight, suspension, waker.wakeup, recovered=lane_group.recovered, polls=is_first),
         shutdown=shutdown,

@@ -30,6 +30,7 @@ from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.admission import AdmissionControl
 from jmsclient.trigger.pipeline.batch_order import BatchOrder
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
+from jmsclient.trigger.pipeline.crash_guard import CrashGuard
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.history_outage import HistoryOutage
@@ -79,6 +80,7 @@ class PipelineParts:
     # The parts that renew leases, control fetching, and suspend, wake or stop the lane.
     leases: Leases
     flow_control: FlowControl
+    crash_guard: CrashGuard | None
     suspension: Suspension
     monitor: MonitorPoller
     shutdown: Shutdown
@@ -334,6 +336,8 @@ class Pipeline:
         parts.outage.exchange(now)
         if parts.batch_order is not None:
             parts.batch_order.restrict(parts.ready)
+        if parts.crash_guard is not None:
+            parts.crash_guard.update()
         if (window := parts.flow_control.session_window) is not None:
             window.observe(parts.ready)
             parts.flow_control.fit_window(parts.history_status, parts.deferred.arrivals + parts.policy_runner.waiting_arrivals)

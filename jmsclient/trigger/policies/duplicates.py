@@ -18,9 +18,10 @@ from jmsclient.errors import (
     TransientError,
     describe_error,
 )
-from jmsclient.history.entries import Release, Reply, State
+from jmsclient.history.entries import Entry, Release, Reply, State
+from jmsclient.history.owner import is_dead
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
-from jmsclient.transport.contract import RELEASE, RETRY
+from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.delivery import ResolverRequest
@@ -49,6 +50,8 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 REDELIVERY_DELAY = 1.0
 """Seconds before an In Doubt message is redelivered under the policy `redeliver`."""
+SUSPECT_DELIVERY_COUNT = 3
+"""The lowest delivery count of a message that may have killed two workers."""
 
 
 class DuplicatePolicy:
@@ -92,6 +95,8 @@ class DuplicatePolicy:
         """The trigger's AND or XOR join, or None. With such a join, each message is stored in a join set instead of being run."""
         self.max_deliveries = maxsize if self.disposal.consumes_error_destination else declaration.max_deliveries
         """The highest delivery count at which a message still runs (TR-58)."""
+        self.suspects: list[Arrival] | None = None
+        """Collects the messages that may be killing the worker, if the lane has a `CrashGuard`."""
 
     # -- classification (TR-30 to TR-36) -------------------------------------------------------------------------------
 
@@ -100,6 +105,8 @@ class DuplicatePolicy:
 
         `reply` is None if the message was not claimed, because the trigger has no history or does not check this message.
         """
+        if self.suspects is not None and reply is not None and self._is_suspect(item, reply.entry):
+            self.suspects.append(item.arrival)
         if reply is not None and reply.done:
             previous_state = reply.entry.called if reply.entry is not None else None
             # Earlier runs do not count as retries if an operator decided to run the message, its worker died, or it has not failed.
@@ -131,6 +138,21 @@ class DuplicatePolicy:
             if item.parked is not None and (reply.entry is None or reply.entry.state in (State.COMPLETED, State.JOINED)):
                 return Redeliver(TAKEN_ELSEWHERE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
+
+    def _is_suspect(self, item: WorkItem, entry: Entry | None) -> bool:
+        """Return whether a repeated run of the message was abandoned too.
+
+        A run whose owner may be alive counts only in a serial trigger, which has to wait for it in any case.
+        """
+        if entry is None or entry.state is not State.PROCESSING or entry.attempt < 2:
+            return False
+        is_abandoned = not entry.lease_alive or self._declaration.serial or is_dead(entry.owner)
+        return is_abandoned and item.arrival.delivery_count >= SUSPECT_DELIVERY_COUNT
+
+    def _is_unstarted(self, item: WorkItem) -> bool:
+        """Return whether a trusted history shows that no delivery of the message has started, whatever its count (TR-58)."""
+        is_trusted = self._declaration.durable and not item.history_lost and not self._declaration.has_stream_subscription
+        return is_trusted and item.claimed and item.entry is None
 
     def _has_outlived_its_entry(self, item: WorkItem) -> bool:
         """Return whether a stream subscription has started a message whose entry has since expired or been lost (TR-30)."""
@@ -240,13 +262,18 @@ class DuplicatePolicy:
     def _handle_new(self, item: WorkItem) -> PolicySteps:
         """Run a New message, or add it to its join set.
 
-        A message beyond the delivery limit is disposed of instead, unless it is a parked message with a decision to run it (TR-58).
+        A message beyond the delivery limit is disposed of instead, unless it has never started, or is a parked message with a
+        decision to run it (TR-58).
         """
         count = item.arrival.delivery_count
         is_abandoned = item.entry is not None and item.entry.state is State.PROCESSING
         if is_abandoned and self._declaration.destination.offset is not None and not self._declaration.has_stream_subscription:
             count = max(count, item.attempt)  # without a stored position, only the history knows of earlier processes
-        if count > self.max_deliveries and item.parked is None and not self._may_be_first_delivery(item):
+        if (
+            count > self.max_deliveries
+            and item.parked is None
+            and not (self._is_unstarted(item) or self._may_be_first_delivery(item))
+        ):
             self._emit(
                 "delivery_limit", item, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"
             )

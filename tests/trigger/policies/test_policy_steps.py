@@ -222,6 +222,10 @@ def empty_history(_: PolicyDriver) -> None:
     """Leave the history empty."""
 
 
+def released_before(driver: PolicyDriver) -> None:
+    driver.history.release("t", "1", source="uuid", token="theirs", to=State.RETRYING)
+
+
 def completed_before(driver: PolicyDriver) -> None:
     driver.history.claim("t", "1", source="uuid", token="theirs")
     driver.history.complete("t", "1", source="uuid", token="theirs")
@@ -282,10 +286,11 @@ SCENARIOS = {
         "accept",
         ["in_doubt", "dead_lettered"],
     ),
+    "delivery-limit-never-started": ("TR-58", {"count": 101}, empty_history, ["run"], "completed: done", []),
     "delivery-limit-dead-lettered": (
         "TR-58",
         {"count": 101},
-        empty_history,
+        released_before,
         ["release", "copy to errors"],
         "completed: dead_lettered",
         ["delivery_limit", "dead_lettered"],
@@ -293,7 +298,7 @@ SCENARIOS = {
     "delivery-limit-acknowledged": (
         "TR-58",
         {"count": 101, "options": TriggerOptions(on_max_deliveries="acknowledge")},
-        empty_history,
+        released_before,
         [],
         "completed: delivery_limit",
         ["delivery_limit"],
