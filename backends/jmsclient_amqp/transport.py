@@ -11,6 +11,7 @@ import secrets
 import socket
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, Literal
 
 from jmsclient.concurrency.future import SignalSafeFuture
@@ -33,7 +34,7 @@ from jmsclient.transport.probe import ProbeReport, ProbeRequest
 from jmsclient_amqp.administration.dead_letter_routes import DeadLetterRoutes
 from jmsclient_amqp.administration.queue_check import QueueCheck
 from jmsclient_amqp.connection.backups import announced_backups
-from jmsclient_amqp.connection.connector import open_socket
+from jmsclient_amqp.connection.connector import try_addresses
 from jmsclient_amqp.connection.container_id import container_id
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.connection.errors import connection_ended, limit_reached, open_refused
@@ -61,23 +62,34 @@ class AmqpBackend(Backend):
 
     def connect(self, endpoint: Endpoint, listener: TransportListener, *, deadline: float | None) -> AmqpTransport:
         settings = parse_endpoint(endpoint)
-        transport = self._start(settings, endpoint, listener, deadline)
-        try:
+        measurements = read_measurements(settings.capabilities)
+        logged_in: list[AmqpTransport] = []
+
+        def open_amqp(settings: Settings, connection: socket.socket, initial_bytes: bytes, deadline: float | None) -> AmqpTransport:
+            logged_in.append(transport := self._start(settings, endpoint, listener, measurements, connection, initial_bytes))
             transport.open(deadline)
+            return transport
+
+        try:
+            return try_addresses(settings, endpoint.clock, deadline, partial(open_amqp, settings))
         except (ConfigurationError, ConnectionLostError):
             # RabbitMQ needs a prefix before the virtual host, so retry with the prefix if the broker may be RabbitMQ. Only the open
             # frame identifies the broker, and RabbitMQ omits its product name from that frame if it refuses the user.
-            if not settings.vhost or settings.vhost.startswith(RABBITMQ_VHOST) or transport.product_name not in ("rabbitmq", ""):
+            may_be_rabbitmq = any(transport.product_name in ("rabbitmq", "") for transport in logged_in)
+            if not settings.vhost or settings.vhost.startswith(RABBITMQ_VHOST) or not may_be_rabbitmq:
                 raise
-        else:
-            return transport
-        transport = self._start(replace(settings, vhost=RABBITMQ_VHOST + settings.vhost), endpoint, listener, deadline)
-        transport.open(deadline)
-        return transport
+        settings = replace(settings, vhost=RABBITMQ_VHOST + settings.vhost)
+        return try_addresses(settings, endpoint.clock, deadline, partial(open_amqp, settings))
 
-    def _start(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> AmqpTransport:
-        measurements = read_measurements(settings.capabilities)
-        connection, initial_bytes = open_socket(settings, endpoint.clock, deadline)
+    def _start(
+        self,
+        settings: Settings,
+        endpoint: Endpoint,
+        listener: TransportListener,
+        measurements: Measurements,
+        connection: socket.socket,
+        initial_bytes: bytes,
+    ) -> AmqpTransport:
         try:
             transport = AmqpTransport(settings, endpoint, listener, measurements)
             name = f"jmsclient-amqp-io-{settings.host}:{settings.port}"

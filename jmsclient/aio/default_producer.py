@@ -13,7 +13,7 @@ from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
 from jmsclient.jms.sending.outgoing import mark_as_sent, with_overrides
 from jmsclient.jms.sending.producer_pool import SendArguments
-from jmsclient.jms.sending.sender_cache import LruSenders
+from jmsclient.jms.sending.sender_cache import OpenSenders
 from jmsclient.message import Message, checked_properties
 
 T = TypeVar("T")
@@ -25,7 +25,7 @@ class DefaultProducer:
     def __init__(self) -> None:
         self._opening: asyncio.Task[SessionState] | None = None
         self._session: SessionState | None = None
-        self._producers = LruSenders[MessageProducer]()
+        self._producers = OpenSenders[MessageProducer]()
         self._close_tasks: set[asyncio.Task[None]] = set()
 
     async def send(

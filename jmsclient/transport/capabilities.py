@@ -90,6 +90,8 @@ class Capabilities:
 
     If False, the broker may accept later messages of the same send, which then overtake the refused message.
     """
+    refusal_ends_session: bool = False
+    """Whether the broker refuses a destination by ending the session, which also fails the session's other sends."""
 
     def check_destination(self, destination: Destination) -> None:
         """Check that the backend supports a destination's options.

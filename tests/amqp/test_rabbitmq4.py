@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import threading
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 
 import jmsclient
-from jmsclient import AcknowledgeMode, Connection, Worker, events
+from jmsclient import AcknowledgeMode, Connection, Worker, aio, events
 from jmsclient.cli.main import main
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import (
@@ -271,3 +272,31 @@ def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, na
             pass  # another test's dead letter
     assert message is not None
     assert message.properties["JMS_jmsclient_reason"] == "handler_failed"
+
+
+@pytest.mark.rule("IF-43")
+@pytest.mark.parametrize("forbidden", ["/exchanges/amq.direct/audit", "topic://secret"], ids=["link", "message"])
+@pytest.mark.parametrize("through", ["connection", "session"])
+def test_refused_send_fails_no_other_task(rabbitmq4: Any, connection: Connection, name: str, forbidden: str, through: str) -> None:
+    username = secrets.token_hex(4)
+    user = f'<<"{username}">>'
+    for expression in (
+        f'add_user({user},<<"secret">>,<<"tests">>)',
+        f'set_permissions({user},<<"/">>,<<".*">>,<<"^amq.(default|topic)$">>,<<".*">>,<<"tests">>)',
+        f'set_topic_permissions({user},<<"/">>,<<"amq.topic">>,<<"^public">>,<<".*">>,<<"tests">>)',
+    )[: 3 if forbidden.startswith("topic") else 2]:
+        rabbitmq4.evaluate(f"rabbit_auth_backend_internal:{expression}.")
+    destinations = [name] * 10 + [forbidden] + [name] * 10
+
+    async def send_all() -> None:
+        async with aio.connect(rabbitmq4.url, username=username, password="secret") as writer:
+            producer = await (await writer.create_session()).create_producer(None)
+            send = writer.send if through == "connection" else lambda to, body: producer.send(body, destination=to)
+            for _ in range(4):
+                results = await asyncio.gather(*(send(to, "tea") for to in destinations), return_exceptions=True)
+                assert [to for to, result in zip(destinations, results, strict=True) if not isinstance(result, str)] == [forbidden]
+
+    asyncio.run(send_all())
+    consumer = connection.create_session().create_consumer(name)
+    assert all(consumer.receive(TIMEOUT) for _ in range(80))
+    assert consumer.receive(0.1) is None

@@ -88,7 +88,7 @@ def test_work_on_sqlite_does_not_grow_with_the_backlog(tmp_path, monkeypatch):
         assert ids(history.find_parked("7")) == ["7"]
         assert len(list(islice(history.scan_parked(page_size=10), 10))) == 10
         assert ids(history.decided("orders")) == ["last"]
-        return history.count_parked(), len(steps)
+        return len(steps), history.count_parked()
 
     def reading():
         with history._reading() as driver:
@@ -99,12 +99,21 @@ def test_work_on_sqlite_does_not_grow_with_the_backlog(tmp_path, monkeypatch):
         history._parked_index._reading = contextmanager(reading)
         park_all(history, [*map(str, range(100)), "last"])
         decide_all(history, ["last"])
-        few, few_steps = work(history)
+        few_steps, few = work(history)
         park_all(history, map(str, range(100, 1000)))
-        many, many_steps = work(history)
-    assert (few.messages, few.exact, many.exact) == (100, True, False)
-    assert many.messages == pytest.approx(1000, rel=0.1)
+        many_steps, many = work(history)
+    assert (few.messages, few.exact, many.messages, many.exact) == (100, True, 1000, True)
     assert 0 < many_steps < 1.5 * few_steps
+
+
+@pytest.mark.parametrize("turns", ["ab" * 6, "a" * 5 + "b" * 20 + "a"], ids=["alternating", "late straggler"])
+def test_large_count_on_sqlite_leaves_out_other_triggers(tmp_path, monkeypatch, turns):
+    monkeypatch.setattr(parked, "EXACT_COUNT", 3)
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        for number, trigger in enumerate(turns):
+            token = history.claim(trigger, str(number), source="uuid").token
+            history.park(trigger, str(number), source="uuid", token=token, envelope=b"copy", reason="abandoned")
+        assert (history.count_parked("a").messages, history.count_parked().messages) == (6, len(turns))
 
 
 def test_batch_in_a_sqlite_file_of_an_older_release_keeps_its_order(tmp_path):

@@ -102,19 +102,20 @@ def test_cancel_commits_with_the_transaction_and_stays_in_its_namespace(shared_o
 
 @pytest.mark.parametrize("shared_outbox", SERVERS, indirect=True)
 @pytest.mark.parametrize(("end", "released"), [("commit", 0), ("rollback", 2)])
-def test_relay_waits_for_open_cancellations_which_do_not_wait_for_each_other(shared_outbox, end, released):
+@pytest.mark.parametrize("is_first", [False, True], ids=["later cancellations", "first cancellation"])
+def test_relay_skips_only_the_messages_of_open_cancellations(shared_outbox, end, released, is_first):
     url, outbox = shared_outbox
-    with engine(url).connect() as first, engine(url).connect() as second, ThreadPoolExecutor(1) as pool:
-        outbox.store.release_due(APPLICATION, 0)
-        uuids = [outbox.send("reminders", "x", connection=first, delivery_delay=DAY) for _ in range(2)]
+    with engine(url).connect() as first, engine(url).connect() as second:
+        uuids = [outbox.send("reminders", "x", connection=first, delivery_delay=DAY) for _ in range(3)]
+        if not is_first:  # on MySQL, a namespace's first cancellation inserts a lock row, for which the others wait
+            assert outbox.cancel(outbox.send("reminders", "x", connection=first, delivery_delay=DAY), connection=first)
         first.commit()
         assert outbox.cancel(uuids[0], connection=first)
-        assert outbox.cancel(uuids[1], connection=second)
-        release = pool.submit(outbox.store.release_due, APPLICATION, LATEST_DUE)
-        assert not wait([release], 0.2).done
+        assert outbox.cancel(uuids[1], connection=first if is_first else second)
+        assert outbox.store.release_due(APPLICATION, LATEST_DUE) == 1
         for connection in (first, second):
             getattr(connection, end)()
-        assert release.result() == released
+        assert outbox.store.release_due(APPLICATION, LATEST_DUE) == released
 
 
 @pytest.mark.parametrize("shared_outbox", SERVERS, indirect=True)

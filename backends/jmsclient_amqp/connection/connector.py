@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import errno
 import socket
+import threading
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.daemon import call_on_daemon
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, MessageFormatError, RequestTimeoutError
+from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient_amqp.connection.sasl import Mechanism, Scram, choose_mechanism
 from jmsclient_amqp.connection.settings import PORTS, Settings
 from jmsclient_amqp.connection.tls import apply_deadline, client_certificate_error, start_tls
@@ -30,42 +32,71 @@ from jmsclient_amqp.engine.performatives import (
     encode_composite,
 )
 
+T = TypeVar("T")
 _MAX_SASL_FRAME_SIZE: Final = 1 << 16
 
 
 def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tuple[socket.socket, bytes]:
-    """Connect and authenticate. Return the socket and any bytes that were received after the SASL outcome.
+    """Connect and authenticate. Return the socket and any bytes that were received after the SASL outcome."""
+    return try_addresses(settings, clock, deadline, lambda connection, received, _: (connection, received))
 
-    On failure, close the socket and raise ConnectionLostError, RequestTimeoutError or ConfigurationError with the cause and the
-    fix.
+
+def try_addresses(
+    settings: Settings, clock: Clock, deadline: float | None, open_amqp: Callable[[socket.socket, bytes, float | None], T]
+) -> T:
+    """Try the host's addresses in order, until one completes TCP, TLS, SASL and `open_amqp`. Return the latter's result.
+
+    Each address gets an equal share of the remaining time, in case some do not respond. `open_amqp` receives the socket, which it
+    must close on failure, any bytes that were received after the SASL outcome, and the address's deadline.
+
+    Raises ConnectionLostError, RequestTimeoutError or ConfigurationError with the cause and the fix. A broker's refusal, such as
+    that of a password, is raised at once, because repeating the login could lock the account.
     """
-    connection = _connect_tcp(settings, clock, deadline)
+    addresses = _resolve_with_deadline(settings, clock, deadline)
+    failure: OSError = TimeoutError()
+    handshake_failure: JmsClientError | None = None
+    for untried_count in range(len(addresses), 0, -1):
+        remaining = clock.remaining(deadline)
+        if remaining is not None and remaining <= 0:
+            break
+        share = None if remaining is None else remaining / untried_count
+        address_deadline, speaks_amqp = clock.deadline(share), threading.Event()
+        try:
+            connection = _connect_address(addresses[-untried_count], share)
+        except OSError as error:
+            failure = error
+            continue
+        try:
+            return open_amqp(*_log_in(connection, settings, clock, address_deadline, speaks_amqp), address_deadline)
+        except (ConnectionLostError, RequestTimeoutError, ConfigurationError) as error:
+            if speaks_amqp.is_set() and isinstance(error, ConfigurationError | ClientIdInUseError):
+                raise
+            handshake_failure = handshake_failure or error
+    if handshake_failure is not None:
+        raise handshake_failure
+    if isinstance(failure, TimeoutError):
+        raise RequestTimeoutError(f"{settings.peer} is not responding; check the host and any firewall") from None
+    raise ConnectionLostError(f"{settings.peer}: {_explain_connect_error(failure, settings)}") from failure
+
+
+def _log_in(
+    connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None, speaks_amqp: threading.Event
+) -> tuple[socket.socket, bytes]:
+    """Perform TLS and SASL, and set `speaks_amqp` at the peer's protocol header. On failure, close the socket."""
+
+    def on_header() -> None:
+        detector.mark_responsive()
+        speaks_amqp.set()
+
     try:
         with TlsMismatchDetector(connection, settings) as detector:
             if settings.tls:
                 connection = start_tls(connection, settings, clock, deadline)
                 detector.mark_responsive()
-            return connection, _SaslHandshake(connection, settings, clock, deadline, detector.mark_responsive).run()
+            return connection, _SaslHandshake(connection, settings, clock, deadline, on_header).run()
     except BaseException:
         connection.close()
         raise
-
-
-def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
-    """Try the host's addresses in order. Each gets an equal share of the remaining time, in case some do not respond."""
-    addresses = _resolve_with_deadline(settings, clock, deadline)
-    failure: OSError = TimeoutError()
-    for untried_count in range(len(addresses), 0, -1):
-        remaining = clock.remaining(deadline)
-        if remaining is not None and remaining <= 0:
-            break
-        try:
-            return _connect_address(addresses[-untried_count], None if remaining is None else remaining / untried_count)
-        except OSError as error:
-            failure = error
-    if isinstance(failure, TimeoutError):
-        raise RequestTimeoutError(f"{settings.peer} is not responding; check the host and any firewall") from None
-    raise ConnectionLostError(f"{settings.peer}: {_explain_connect_error(failure, settings)}") from failure
 
 
 def _connect_address(address_info: Any, timeout: float | None) -> socket.socket:

@@ -49,10 +49,11 @@ MESSAGE_OVERHEAD_BYTES = 200
 """The estimated size of a message apart from its body and properties."""
 MAX_PIPELINED_BYTES = 8 << 20
 """The maximum number of bytes in flight through `begin`, counting this sender's queue, the engine and the socket buffer."""
-MAX_IDLE_LINKS = 128
+MAX_IDLE_LINKS = 208
 """The number of sending links in a session at which an idle sender is detached before another link is attached.
 
-Each routing key needs its own link, and RabbitMQ allows 256 links per session by default.
+Each routing key needs its own link, and RabbitMQ allows 256 links per session by default. The number is above the 200 senders that
+`connection.send` keeps, so that their links stay attached.
 """
 DECLARE_TIMEOUT = 30.0
 """Seconds for which `begin` waits for the declaration of a reply queue."""

@@ -206,6 +206,7 @@ RABBITMQ_3: Final = ProductProfile(
         reject="discard",
         drain="no",
         topics=True,
+        refusal_ends_session=True,
     ),
     address_format=AddressFormat(
         queue_prefix="/queue/", topic_prefix="/topic/", existing_prefix="/amq/queue/", exchange_prefix="/exchange/"
@@ -237,6 +238,7 @@ RABBITMQ_4: Final = ProductProfile(
         verifies_subscriptions=True,
         shared_subscriptions=True,
         administration=True,
+        refusal_ends_session=True,
     ),
     address_format=AddressFormat(
         queue_prefix="/queues/", topic_prefix="/exchanges/amq.topic/", percent_encoded=True, exchange_prefix="/exchanges/"

@@ -225,12 +225,22 @@ class Dialect(ABC, Generic[D]):
     def lock_queue(self, driver: D, key: Sequence[str]) -> None:
         """Lock a queue, or with a key of two parts a trigger's delayed messages, until the transaction ends."""
 
+    def lock_due(self, driver: D, key: Sequence[str], select: str, values: Sequence[Any]) -> Sequence[Any]:
+        """Lock and return the delayed messages that `select` finds for a trigger, except those that a transaction is cancelling.
+
+        Other relays wait, which keeps the order.
+        """
+        return self.run_indexed(driver, select, values).rows
+
     def lease_queue(self, driver: D, key: Sequence[str], owner: str, now: float, until: float) -> bool:
         """Lease a locked queue. Return False if another owner has the lease."""
         return bool(driver.execute(_LEASE, (*key, owner, until, now)).count)
 
     def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
-        """Return the statements that share a trigger's `lock_queue`, and then delete its message with these ORDER_COLUMNS."""
+        """Return the statements that delete a trigger's message with these ORDER_COLUMNS.
+
+        They also share the trigger's `lock_queue`, because the relays of release 0.3.0 take that lock and no row locks.
+        """
         return [("DELETE FROM jmsclient_outbox WHERE id = ?", row[-1:])]
 
     def prefer_indexes(self, driver: D) -> None:

@@ -125,6 +125,9 @@ class Driver(ABC):
     def begin(self, *, writes: bool, wait: float | None, flush: bool) -> None:  # noqa: B027
         """Begin a transaction, unless its first statement does. A database without a server takes its lock here."""
 
+    def restore_settings(self) -> None:  # noqa: B027
+        """Undo the settings of `begin`, because the connection returns to the application's pool."""
+
     def commit(self) -> None:
         self.connection.commit()
 

@@ -87,5 +87,7 @@ class EngineSource(SqlSource):
         if failed and driver.has_server and (driver.is_closed or not reusable):
             driver.connection.invalidate()
         with contextlib.suppress(*driver.errors), contextlib.closing(driver.connection) as connection:
-            if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
-                driver.set_autocommit(True)
+            if not connection.invalidated:
+                driver.restore_settings()
+                if connection.info.pop(_WAS_AUTOCOMMIT, False):
+                    driver.set_autocommit(True)

@@ -228,9 +228,9 @@ class SqlOutbox(OutboxStore):
             return 0
         key = self._key(trigger)
         in_range = "FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = ? AND state BETWEEN ? AND ?"
-        with self._writing_to(key) as driver:
+        with self._writing() as driver:
             select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT {BATCH_MESSAGES}"
-            head_rows = _within_batch_bytes(_run_indexed(driver, select, (*key, _DELAYED, _delayed_state(now))).rows)
+            head_rows = _within_batch_bytes(dialect_of(driver).lock_due(driver, key, select, (*key, _DELAYED, _delayed_state(now))))
             if not head_rows:
                 return 0
             batch = f"{in_range} AND id + 0 IN ({','.join(str(row[0]) for row in head_rows)})"

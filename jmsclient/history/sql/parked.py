@@ -83,9 +83,8 @@ class SqlParkedIndex:
             if dialect.has_server:  # each table gives an upper limit: the copies include decided ones, the entries other triggers
                 limits = (f"{self._prefix}parked WHERE {_TRIGGER}", f"{self._prefix}entries WHERE {_UNDECIDED}")
                 return max(count, min(dialect.estimate_rows(query, f"SELECT 1 FROM {rows}") for rows in limits)), False
-            # SQLite numbers the copies in the order of their parking.
-            end = f"(SELECT {self._of_copy('rowid')} FROM {entries} AND {_UNDECIDED} ORDER BY lease_until {{}} LIMIT 1)"
-            return max(count, query(f"SELECT 1 + {end.format('DESC')} - {end.format('ASC')}")[0][0] or 0), False
+            # SQLite has no estimates. It counts in the index, without reading the entries.
+            return sum(query(f"SELECT count(*) FROM {entries} AND {state}")[0][0] for state in (_UNDECIDED, _ABANDONED)), True
 
     def find(self, trigger: str, source: str | None, ids: Collection[str]) -> list[ParkedMessage]:
         # CASE leaves the primary key as the only index for this query.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import cached_property
+from threading import Semaphore
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
@@ -19,6 +20,8 @@ from jmsclient.options import ConnectionOptions
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport
+
+MAX_SPARE_SESSIONS = 4
 
 
 class Context(ABC):
@@ -51,6 +54,11 @@ class Context(ABC):
     def read_ahead_warnings(self) -> set[str]:
         """The addresses of the queues for which a consumer has already warned that their DEFREADA has no effect."""
         return set()
+
+    @cached_property
+    def spare_sessions(self) -> Semaphore:
+        """Limits the sessions that are open for a single send, because a broker allows only so many. Get it on the event loop."""
+        return Semaphore(MAX_SPARE_SESSIONS)
 
     @abstractmethod
     def consumer_closed(self, address: str, counters: BufferCounters) -> None:

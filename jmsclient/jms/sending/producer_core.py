@@ -8,13 +8,15 @@ from __future__ import annotations
 import time
 from _thread import get_ident
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import chain, islice
+from threading import Semaphore
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import Destination, Queue, display_name, parse_destination
-from jmsclient.errors import ConfigurationError, IllegalStateError, UnsupportedFeatureError
+from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError, UnsupportedFeatureError
 from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.sending.outgoing import (
@@ -30,12 +32,15 @@ from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainConte
 from jmsclient.message.content import metadata_size
 from jmsclient.message.conversion import correlation_text, header_text
 from jmsclient.options import check_seconds, checked_flag
-from jmsclient.transport.contract import Begun, Receipt, Sender
+from jmsclient.transport.contract import Begun, Receipt, Sender, TransportSession
+from jmsclient.transport.openings import SessionLimitError
 
 SEND_BATCH_SIZE = 256
 """The number of messages per batch of `send_many`. At most two batches are in transit, which limits the memory use."""
 MAX_TIMESTAMP_AGE = 0.01
 """Seconds after which the timestamps of an unsent batch are renewed."""
+SPARE_SESSION_TIMEOUT = 2.0
+"""Seconds that a send waits for its turn to open a spare session, and for that session to close."""
 _PLACEHOLDER_DESTINATION = Queue("anywhere")
 
 
@@ -66,6 +71,7 @@ class ProducerCore:
         self._clock = context.clock
         self._ids = context.message_ids
         self._senders: dict[str, Sender] = {}
+        self._accepted_routes: set[str] = set()  # those whose latest send from an event loop succeeded
         self.destination = None if destination is None else self._settings.resolve(parse_destination(destination))
         send_timeout = check_seconds("send_timeout", send_timeout, allow_none=True)
         self.send_timeout = context.default_send_timeout if send_timeout is None else send_timeout
@@ -322,15 +328,51 @@ class ProducerCore:
         self._guard.check_alive()
         if self.closed:
             raise _closed_error()
-        sender = self._senders.get(destination.route)
-        if sender is None:
+        route, ids = destination.route, None
+        if route in self._accepted_routes:
+            self._accepted_routes.remove(route)
+        elif self._context.capabilities.refusal_ends_session and not self.session.transacted:
             remaining = self._clock.remaining(room_deadline)
             yield from as_steps(self._context.transport.ready, ready_deadline)
-            sender = yield from as_steps(self._open_sender, destination)
-            # The time spent opening the sender does not count towards `send_timeout`.
-            room_deadline = self._clock.deadline(remaining)
-        timeout = self._context.request_timeout
-        return ids_of((yield from as_steps(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
+            ids = yield from as_steps(self._send_on_spare_session, self._context.spare_sessions, destination, messages, remaining)
+        if ids is None:
+            sender = self._senders.get(route)
+            if sender is None:
+                remaining = self._clock.remaining(room_deadline)
+                yield from as_steps(self._context.transport.ready, ready_deadline)
+                sender = yield from as_steps(self._open_sender, destination)
+                # The time spent opening the sender does not count towards `send_timeout`.
+                room_deadline = self._clock.deadline(remaining)
+            timeout = self._context.request_timeout
+            ids = ids_of((yield from as_steps(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
+        self._accepted_routes.add(route)
+        return ids
+
+    def _send_on_spare_session(
+        self, permits: Semaphore, target: Destination, messages: Sequence[PlainContent], send_timeout: float | None
+    ) -> list[str] | None:
+        """Send to a destination that the broker may refuse, on a session that carries no other task's sends (IF-43).
+
+        Return None, without sending, if no session is available.
+        """
+        context = self._context
+        context.capabilities.check_destination(target)
+        if not permits.acquire(timeout=SPARE_SESSION_TIMEOUT):
+            return None
+        with ExitStack() as cleanup:
+            cleanup.callback(permits.release)
+            try:
+                spare = context.transport.open_session(transacted=False, deadline=self.session.request_deadline())
+            except SessionLimitError:
+                return None
+            cleanup.callback(self._close_spare_session, spare)
+            sender = spare.open_sender(target, self.session.request_deadline())
+            room_deadline = self._clock.deadline(send_timeout)
+            return ids_of(sender.send(messages, room_deadline=room_deadline, confirm_timeout=context.request_timeout))
+
+    def _close_spare_session(self, spare: TransportSession) -> None:
+        with suppress(JmsClientError):  # the send has its own result
+            spare.close(self._clock.deadline(SPARE_SESSION_TIMEOUT))
 
     # -- senders ----------------------------------------------------------------------------------------------------
 

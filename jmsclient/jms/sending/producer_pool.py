@@ -11,7 +11,7 @@ from jmsclient.errors import JmsClientError
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.producer import MessageProducer
 from jmsclient.jms.sending.producer_core import ProducerCore
-from jmsclient.jms.sending.sender_cache import LruSenders
+from jmsclient.jms.sending.sender_cache import OpenSenders
 from jmsclient.message import MessageKind, PropertyValue
 
 
@@ -41,7 +41,7 @@ class PooledProducers:
 
     def __init__(self, session: SessionCore) -> None:
         self._session = session
-        self._producers = LruSenders[MessageProducer]()
+        self._producers = OpenSenders[MessageProducer]()
 
     def send(self, destination: Destination, body: object, arguments: SendArguments, timeout: float) -> str:
         """Send a message and return its id. `timeout` limits the wait for quota or credit."""

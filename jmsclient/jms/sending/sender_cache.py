@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,15 +15,22 @@ from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Sender, TransportSession
 
 S = TypeVar("S")
-MAX_SENDERS = 64
-"""The maximum number of open senders per session. A limit is needed because each reply may go to a new destination."""
+MAX_SENDERS = 200
+"""The maximum number of open senders per session. A limit is needed because each reply may go to a new destination.
+
+By default, RabbitMQ allows a session 256 links, and IBM MQ as many handles.
+"""
 
 
-class LruSenders(Generic[S]):
-    """Holds a sender or producer for each of the `MAX_SENDERS` most recently used destinations. Not thread-safe."""
+class OpenSenders(Generic[S]):
+    """Holds a sender or producer for up to `MAX_SENDERS` destinations. Not thread-safe.
+
+    A further destination replaces a random one. Replacing the least recently used would reopen a sender at every send of a program
+    that sends to slightly more destinations in turn.
+    """
 
     def __init__(self) -> None:
-        self._by_route: OrderedDict[str, S] = OrderedDict()  # ordered from the least to the most recently used
+        self._by_route: dict[str, S] = {}
 
     def __len__(self) -> int:
         return len(self._by_route)
@@ -39,10 +46,9 @@ class LruSenders(Generic[S]):
         route = destination.route
         sender = self._by_route.get(route)
         if sender is None:
-            evicted = self._by_route.popitem(last=False)[1] if len(self._by_route) >= MAX_SENDERS else None
+            is_full = len(self._by_route) >= MAX_SENDERS
+            evicted = self._by_route.pop(random.choice([*self._by_route])) if is_full else None  # noqa: S311  # not for security
             sender = self._by_route[route] = open_sender(destination, evicted)
-        else:
-            self._by_route.move_to_end(route)
         return sender
 
     def remove(self, destination: Destination) -> None:
@@ -57,7 +63,7 @@ class SenderCache:
         self._session = session
         self._clock = clock
         self._timeout = timeout
-        self._senders = LruSenders[Sender]()
+        self._senders = OpenSenders[Sender]()
 
     @property
     def is_full(self) -> bool:

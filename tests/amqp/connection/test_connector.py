@@ -337,3 +337,32 @@ def test_missing_ca_file_is_named_in_the_error(tmp_path: Path, certificates: Pat
         error = refused(f"amqps://127.0.0.1:{port}?ca_file={tmp_path / 'absent.pem'}")
     assert isinstance(error, ConfigurationError)
     assert "absent.pem" in str(error)
+
+
+def resolve_to(monkeypatch: pytest.MonkeyPatch, *ports: int) -> None:
+    addresses = [socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)[0] for port in ports]
+    monkeypatch.setattr(connector, "_resolve", lambda settings: addresses)
+
+
+@pytest.mark.parametrize("answer", ["nothing", "HTTP", "half a header"])
+def test_next_address_is_tried_after_a_failed_handshake(monkeypatch: pytest.MonkeyPatch, answer: str) -> None:
+    with server(responds_with(ANSWERS[answer][0])) as port, Peer() as peer:
+        resolve_to(monkeypatch, port, peer.port)
+        connect(peer.url).close(None)
+        assert len(peer.conversations) == 1
+
+
+def test_next_address_is_tried_after_a_failed_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Peer() as broken, Peer() as peer:
+        broken.on[0x10] = lambda conversation, frame: conversation.socket.shutdown(socket.SHUT_RDWR)
+        resolve_to(monkeypatch, broken.port, peer.port)
+        connect(peer.url).close(None)
+        assert (len(broken.conversations), len(peer.conversations)) == (1, 1)
+
+
+def test_refused_password_is_not_tried_at_the_next_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Peer() as first, Peer() as second:
+        first.sasl_code = 1
+        resolve_to(monkeypatch, first.port, second.port)
+        assert isinstance(refused(f"amqp://user:{QUOTED}@127.0.0.1:{first.port}"), ConfigurationError)
+        assert not second.credentials

@@ -283,6 +283,16 @@ class MysqlDialect(Dialect[MysqlDriver]):
     def lock_queue(self, driver: MysqlDriver, key: Sequence[str]) -> None:
         driver.execute(_LOCK_QUEUE, (*key, "")[:3])  # the key of delayed messages has no destination
 
+    def lock_due(self, driver: MysqlDriver, key: Sequence[str], select: str, values: Sequence[Any]) -> Sequence[Any]:
+        self.lock_queue(driver, (*key, "delayed"))
+        try:
+            return self.run_indexed(driver, f"{select} FOR UPDATE SKIP LOCKED", values).rows
+        except driver.errors as error:
+            if mysql_error_number(error) != _SYNTAX_ERROR:
+                raise
+        self.lock_queue(driver, key)  # a server without SKIP LOCKED has to wait for the cancellations
+        return self.run_indexed(driver, select, values).rows
+
     def lease_queue(self, driver: MysqlDriver, key: Sequence[str], owner: str, now: float, until: float) -> bool:
         [(holder, held_until)] = driver.execute(f"SELECT owner, lease_until FROM jmsclient_outbox_leases WHERE {_QUEUE}", key).rows
         if holder != owner and held_until > now:

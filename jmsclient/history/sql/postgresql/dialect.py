@@ -195,6 +195,11 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
     def lock_queue(self, driver: PostgresqlDriver, key: Sequence[str]) -> None:
         driver.execute(f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 
+    def lock_due(self, driver: PostgresqlDriver, key: Sequence[str], select: str, values: Sequence[Any]) -> Sequence[Any]:
+        self.lock_queue(driver, (*key, "delayed"))
+        driver.execute("SELECT pg_advisory_xact_lock_shared(hashtextextended(?, 5065))", (" ".join(key),))  # see `cancel_delayed`
+        return driver.execute(f"{select} FOR UPDATE SKIP LOCKED", values).rows
+
     def cancel_delayed(self, row: Sequence[Any]) -> list[Write]:
         lock = "SELECT true FROM pg_advisory_xact_lock_shared(hashtextextended(?, 5065))"
         return [(f"DELETE FROM jmsclient_outbox WHERE {ORDER_COLUMNS} = (?, ?, ?, ?, ?) AND ({lock})", (*row, " ".join(row[:2])))]

@@ -29,6 +29,7 @@ class Sqlite3Driver(Driver):
     has_server = False
     begin_statement = "BEGIN IMMEDIATE"
     _file: _KeptFile | None = None
+    _pool_timeout: int | None = None  # the busy timeout with which the connection came from the application's pool
 
     def check(self) -> None:
         if sqlite3.sqlite_version_info < (3, 24):
@@ -54,10 +55,16 @@ class Sqlite3Driver(Driver):
         if self._file is None and self.connection is self.raw and (path := self.execute("PRAGMA database_list").rows[0][2]):
             self._file = _KeptFile(self, Path(path), wait)
         if (milliseconds := self._file and self._file.timeout if wait is None else int(wait * 1000)) is not None:
+            if self.connection is not self.raw and self._pool_timeout is None:
+                [(self._pool_timeout,)] = self._execute_with(self.raw, "PRAGMA busy_timeout", (), row_factory=None).rows
             self.raw.execute(f"PRAGMA busy_timeout = {milliseconds}")
         if self._file is not None and self._file.may_skip_flush:
             self.raw.execute(f"PRAGMA synchronous = {self._file.synchronous if flush else _SYNCHRONOUS_NORMAL}")
         self.raw.execute(self.begin_statement if writes else "BEGIN")
+
+    def restore_settings(self) -> None:
+        if self._pool_timeout is not None:
+            self.raw.execute(f"PRAGMA busy_timeout = {self._pool_timeout}")
 
     def commit(self) -> None:
         if self.autocommit:  # in this mode, sqlite3's commit() does nothing
