@@ -121,6 +121,7 @@ class ConnectionCore(Context):
         self._counters = CountersByDestination()  # used only by the background executor
         self._send_pool = SessionPool[PooledProducers](MAX_SESSIONS)
         self._replies: ReplyQueue | None = None
+        self._reply_session: SessionCore | None = None
         self._replies_lock = threading.Lock()
         self.background = BackgroundExecutor(name, clock)
         _all_connections.add(self)
@@ -261,8 +262,12 @@ class ConnectionCore(Context):
             if self._replies is None or self._replies.lost:
                 if self._replies is not None:
                     self._replies.close()
-                self._replies = ReplyQueue(self.open_session)
+                self._replies = ReplyQueue(self._open_reply_session)
             return self._replies
+
+    def _open_reply_session(self, acknowledge: AcknowledgeMode) -> SessionCore:
+        self._reply_session = session = self.open_session(acknowledge)
+        return session
 
     # -- starting and stopping --------------------------------------------------------------------------------------
 
@@ -300,12 +305,15 @@ class ConnectionCore(Context):
             return
         if self._owns_transport:
             self.transport.closing()
+        replies = self._reply_session  # it closes last, because a running listener may still wait for a reply
+        stopped = [session.stop_listeners(limit.deadline) for session in sessions if session is not replies]
         timed_out: CloseTimeout | None = None
-        for session in sessions:
+        for session in sorted(sessions, key=lambda session: session is replies):
             try:
                 session.close(limit.remaining)
             except CloseTimeout as error:
                 timed_out = error
+        stopped.clear()
         if timed_out is not None:
             raise timed_out
         limit.record_progress()

@@ -191,6 +191,13 @@ class SessionCore(ConsumerOwner):
         for consumer in self.consumers:
             consumer.reader.retry_current()
 
+    def stop_listeners(self, deadline: float | None) -> list[ConsumerCore]:
+        """Begin to close the consumers that have a listener. Keep the returned ones until they are closed, as nothing else may."""
+        listening = [consumer for consumer in self.consumers if consumer.listening and not consumer.feed.closing]
+        for consumer in listening:
+            consumer.stop_listener(deadline)
+        return listening
+
     def close(self, timeout: Timeout = PER_CALL) -> None:
         """Close the consumers and then the session, as `Session.close` describes."""
         guard = self.guard
@@ -207,7 +214,10 @@ class SessionCore(ConsumerOwner):
                 consumer.mark_closing()
             return
         timed_out: CloseTimeout | None = None
-        for consumer in self.consumers:
+        consumers = self.consumers.snapshot
+        if len(consumers) > 1:
+            self.stop_listeners(limit.deadline)
+        for consumer in consumers:
             try:
                 consumer.close(timeout=limit.remaining)
             except CloseTimeout as error:

@@ -249,6 +249,15 @@ class ConsumerCore:
         self.feed.mark_closing()
         self.reader.prepare_close()
 
+    def stop_listener(self, deadline: float | None) -> None:
+        """Start no further call for a kept message, because `close` will follow once other consumers have closed.
+
+        Meanwhile, the listener gets the taken messages if the close policy delivers them.
+        """
+        self.feed.mark_closing()
+        if self.intake.counters.buffered_taken:
+            self._session.background.post(lambda: self._begin_close(False, deadline))
+
     def __del__(self) -> None:
         """Schedule the close of a consumer that the application has dropped (RA-25). A finalizer must not take a lock."""
         if (not self.feed.closed or self.reader.holds_message) and not self._guard.closed:
@@ -278,17 +287,19 @@ class ConsumerCore:
         buffer = self.intake.buffer
         if self._counts_at_close is None:
             self._counts_at_close = (buffer.delivered, buffer.released, buffer.discarded)
-        self._delivering_remaining = (
+        delivers_remaining = (
             self.listener_delivery.listener is not None
             and self.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_ALL
             and not immediate
             and self._context.started  # a stopped connection delivers nothing, even with DELIVER_ALL
         )
+        self._delivering_remaining &= delivers_remaining
         self.intake.close(
             earlier(deadline, self._session.request_deadline()),
-            discard_taken=not (self._delivering_remaining or self._session.transacted),
+            discard_taken=not (delivers_remaining or self._session.transacted),
             keep_receiver=True,
         )
+        self._delivering_remaining = delivers_remaining  # only now, because the buffer had kept messages until here
         # Release delayed messages only after the demand has ended, or they would be delivered again at once.
         self.feed.redelivery_timer.close()
         self.owner.update_delivery()  # if a listener was set during the close, the remaining messages are delivered to it
