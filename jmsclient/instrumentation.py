@@ -63,13 +63,15 @@ class Instruments:
     creates a consumer.
     """
 
-    __slots__ = ("log_context", "meters", "span_tracer", "tracer")
+    __slots__ = ("error_observers", "log_context", "meters", "span_tracer", "tracer")
 
     def __init__(self) -> None:
         self.tracer: MessageTracer | None = None
         self.log_context = False
         self.span_tracer: MessageTracer | None = None
         self.meters: list[Callable[[MessageTracer | None], MessageTracer]] = []
+        self.error_observers: list[Callable[[str, str | None, BaseException], None]] = []
+        """Each receives the trigger, the message id and the error of a failed call. Events carry only the error's type."""
 
     def update(self) -> None:
         """Rebuild `tracer` by wrapping `span_tracer` with each function in `meters`. Call this after changing either attribute."""

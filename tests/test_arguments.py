@@ -221,7 +221,7 @@ def test_reply_of_a_delivery_may_be_awaited():
     assert [pending.message.body for pending in delivery.sent] == ["yes"]
 
 
-@pytest.mark.parametrize(("name", "value"), [("url", 5), ("url", pydantic.AnyUrl("amqp://me:secret@host")), ("lifespan", 5)])
+@pytest.mark.parametrize(("name", "value"), [("url", 5), ("url", b"amqp://me:secret@host"), ("lifespan", 5)])
 def test_worker_refuses_an_argument_of_the_wrong_type(name, value):
     with pytest.raises(ConfigurationError, match=f"{name}=<") as refusal:
         Worker(**{name: value})

@@ -30,11 +30,12 @@ from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.url_objects import Url, url_text
 
 
 @opens
 async def connect(
-    url: str | None = None,
+    url: Url | None = None,
     *,
     client_id: str | None = None,
     username: str | None = None,
@@ -69,7 +70,7 @@ async def connect(
     """
     open_core = partial(
         open_connection,
-        url,
+        url_text(url),
         client_id=client_id,
         username=username,
         password=password,

@@ -310,7 +310,7 @@ def _find_escaped(store: DocumentHistory, trigger: str | None, source: str | Non
 
 def open_store(url: str | None, namespace: str) -> DocumentHistory:
     """Open an existing history. Raises ConfigurationError for a missing URL, a memory history or a missing SQLite file."""
-    from jmsclient.history import open_history
+    from jmsclient.history.registry import open_history, relative_path_advice
 
     if not url:
         raise ConfigurationError("in-doubt needs the worker's history: give --history, such as sqlite:history.db")
@@ -321,7 +321,8 @@ def open_store(url: str | None, namespace: str) -> DocumentHistory:
         )
     path = path.removeprefix("//")
     if scheme == "sqlite" and path and not Path(path).is_file():
-        raise ConfigurationError(f"--history {redact(url)!r}: there is no file at that path; give the worker's history")
+        advice = relative_path_advice(url)
+        raise ConfigurationError(f"--history {redact(url)!r}: there is no file at that path; give the worker's history{advice}")
     return open_history(url, namespace=namespace)
 
 

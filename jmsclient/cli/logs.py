@@ -7,22 +7,25 @@ bodies or secrets. The handler is only a default, which gives way to the applica
 from __future__ import annotations
 
 import copy
+import inspect
 import logging
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import cache
 from logging.handlers import QueueHandler
-from typing import Any
+from typing import Any, cast
 
 from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.events import as_json, omits_traceback
-from jmsclient.settings import SETTINGS
+from jmsclient.settings import LayeredSettings
 from jmsclient.trigger.execution.call_context import FIELDS, HandlerLogFilter
 
 _LINE_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 _PREFIX = "jms_"  # `events.emit` prefixes each field, so that it cannot overwrite an attribute of LogRecord
+_LOGGING_LIBRARIES = ("loguru", "structlog", "logbook")
 
 
 class JsonFormatter(logging.Formatter):
@@ -68,13 +71,15 @@ class LineFormatter(logging.Formatter):
 
 
 class CommandLogging:
-    """Sends log records of at least `level` to stderr, unless the application configures logging. Create one per command.
+    """Sends log records of at least `log_level` to stderr, unless the application configures logging. Create one per command.
 
     `basicConfig` does nothing if the root logger has a handler. Until `finish`, the command's handler is therefore only the last
     resort of `logging`.
     """
 
-    def __init__(self, level: str, form: str) -> None:
+    def __init__(self, settings: LayeredSettings) -> None:
+        level, form = settings["log_level"], settings["log_format"]
+        self._format_origin = settings.origin("log_format") if "log_format" in settings else None
         self._handler = logging.StreamHandler(sys.stderr)
         self._handler.addFilter(lambda record: not _is_printed_by_another(self._handler, record))
         self._handler.addFilter(HandlerLogFilter(default=None))
@@ -82,7 +87,7 @@ class CommandLogging:
         logging.lastResort = self._handler
         if not logging.root.handlers:  # Django applies its LOGGING setting before a command starts
             logging.root.setLevel(level.upper())
-        if level != SETTINGS["log_level"].default:
+        if "log_level" in settings:
             logging.getLogger("jmsclient").setLevel(level.upper())
         self.repair()
 
@@ -101,6 +106,13 @@ class CommandLogging:
         outputs = (logging.StreamHandler, QueueHandler)  # not the handlers that only export records, such as OpenTelemetry's
         if not any(isinstance(handler, outputs) or _prints(handler) for handler in logging.root.handlers):
             logging.root.addHandler(self._handler)
+        elif self._format_origin is not None and self._handler not in logging.root.handlers:
+            text = (
+                f"the log_format from {self._format_origin} has no effect, because the application has its own root handler; "
+                "remove format= and handlers= from its logging.basicConfig call, or format its own lines"
+            )
+            # Bypass the application's handlers, because their level or their output could hide the warning.
+            self._handler.emit(logging.LogRecord("jmsclient.worker", logging.WARNING, "", 0, text, None, None))
 
 
 def _is_unconfigured(handler: logging.Handler) -> bool:
@@ -129,7 +141,28 @@ def _handlers_of(logger: logging.Logger | None) -> Iterator[logging.Handler]:
 
 def _prints(handler: logging.Handler) -> bool:
     stream = getattr(handler, "stream", None) or getattr(getattr(handler, "console", None), "file", None)  # the latter is Rich's
-    return stream is not None and stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    if stream is None:
+        return _forwards_records(cast(type, type(handler)))
+    return stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+
+
+@cache
+def _forwards_records(kind: type) -> bool:
+    """Return whether a class of handlers passes its records to another logging library, which has its own outputs.
+
+    Applications write such a class themselves, so it is recognized by the names that its methods use.
+    """
+    methods = [method for base in kind.__mro__[:-1] for method in vars(base).values() if inspect.isfunction(method)]
+    names = set()
+    for method in methods:
+        with suppress(ValueError):  # a closure's variable is not set yet
+            used = inspect.getclosurevars(method)
+            names |= {*method.__code__.co_names, *map(_module_of, [*used.globals.values(), *used.nonlocals.values()])}
+    return any(name.partition(".")[0] in _LOGGING_LIBRARIES for name in names)
+
+
+def _module_of(value: object) -> str:
+    return value.__name__ if inspect.ismodule(value) else type(value).__module__
 
 
 def json_line(level: int, text: str) -> str:

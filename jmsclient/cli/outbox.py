@@ -25,6 +25,7 @@ from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore
+from jmsclient.history.registry import relative_path_advice
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
 from jmsclient.operations.console.text import format_duration, pluralize
@@ -80,7 +81,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         _ConnectionWatcher(),
         read_settings(),
     )
-    CommandLogging(settings["log_level"], settings["log_format"]).finish()
+    CommandLogging(settings).finish()
     connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=30.0, name=namespace)
 
     def stop(_: int) -> None:
@@ -304,7 +305,7 @@ def _open_database(url: str | None, namespace: str) -> Iterator[tuple[DocumentHi
         raise ConfigurationError("outbox needs a database: give --database, such as postgresql://HOST/shop or sqlite:shop.db")
     scheme, _, path = url.partition(":")
     if scheme.lower() == "sqlite" and not Path(path.removeprefix("//")).is_file():
-        raise ConfigurationError(f"--database {redact(url)!r}: there is no file at that path")
+        raise ConfigurationError(f"--database {redact(url)!r}: there is no file at that path{relative_path_advice(url)}")
     with open_database(url, namespace) as history:
         if history.outbox is None or not history.durable:
             raise ConfigurationError(f"--database {redact(url)!r} has no outbox that another process can read")

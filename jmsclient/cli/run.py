@@ -28,6 +28,7 @@ from jmsclient.supervisor.liveness import reporting_liveness
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.transport.registry import redirect
 from jmsclient.worker import Worker
+from jmsclient.worker.competing_triggers import competing_triggers
 from jmsclient.worker.shutdown import run_with_signals
 from jmsclient.worker.worker import config_of
 
@@ -36,15 +37,18 @@ from jmsclient.worker.worker import config_of
 @click.argument("address", metavar="MODULE:WORKER")
 @run_flags
 @click.option("--reload", is_flag=True, help="Restart when a Python file or the settings file changes; for development.")
+@click.option("--factory", is_flag=True, expose_value=False, help="Accepted as in uvicorn. A function is also called without it.")
 def run(address: str, *, reload: bool, **flags: object) -> int:
     """Run the worker WORKER of the module MODULE, such as app:worker.
+
+    WORKER may also be a function that returns the worker: app:create_worker, or "app:create_worker('eu')".
 
     The first Ctrl-C or SIGTERM stops gracefully: running handlers finish, read-ahead messages are handled, other buffered
     messages return to the broker, and their counts are printed. The second stops at once (exit code 130) and leaves
     running messages unacknowledged. The third kills the process.
     """
     settings = read_settings().overridden_by(flags_source(flags))
-    logs = CommandLogging(settings["log_level"], settings["log_format"])
+    logs = CommandLogging(settings)
     if assignment := take_assignment():
         return _run_as_child(address, settings["app_dir"], flags, assignment, logs)
     # Build the command before importing the application, which may change the working directory and `sys.path`.
@@ -57,6 +61,8 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
         logs.finish()
+        for warning in competing_triggers(config_of(worker).declared()):  # a child has only some of the triggers
+            logger_of("worker").warning("%s", warning)
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()
     with serve_http(worker):

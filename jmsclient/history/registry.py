@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import re
+import sqlite3
+from contextlib import closing, suppress
+from functools import partial
 from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from jmsclient.clock import Duration, to_seconds
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, StoreError, StoreFormatError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
 from jmsclient.options import check_key_part
 from jmsclient.transport.credentials import check_text
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, redact
+from jmsclient.transport.url_objects import Url, url_text
 
 _ENTRY_POINT_GROUP = "jmsclient.histories"
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
@@ -24,7 +28,7 @@ URL_FORMS = (
 )
 
 
-def open_history(url: str, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> DocumentHistory:
+def open_history(url: Url, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> DocumentHistory:
     """Open a history. Thread-safe. A server is not contacted until the first use.
 
     Args:
@@ -39,7 +43,7 @@ def open_history(url: str, *, namespace: str | None = None, operation_timeout: D
         ConfigurationError: An argument is invalid, or the store's package is not installed.
         StoreError: The file is unusable. It is left unchanged.
     """
-    history = _open(url, "default" if namespace is None else namespace, to_seconds(operation_timeout))
+    history = _open(url_text(url), "default" if namespace is None else namespace, to_seconds(operation_timeout))
     history.explicit_namespace = namespace is not None
     return history
 
@@ -105,7 +109,38 @@ def _open_sqlite(location: str, namespace: str, operation_timeout: float) -> Doc
         )
     if re.search(r"[?&]compact=", path) and not Path(path).exists():  # the option would name a new, empty file
         raise ConfigurationError(f"history {redact('sqlite:' + location)!r}: only a Redis history takes compact=; remove it")
-    return SqliteHistory(path, namespace=namespace, operation_timeout=operation_timeout)
+    try:
+        return SqliteHistory(path, namespace=namespace, operation_timeout=operation_timeout)
+    except StoreError as error:
+        if isinstance(error, StoreFormatError) and _has_history_tables(Path(path)):
+            return _open_application_sqlite(Path(path).absolute(), namespace, operation_timeout)
+        if advice := relative_path_advice(f"sqlite:{location}"):
+            raise type(error)(f"{error}{advice}") from error
+        raise
+
+
+def relative_path_advice(url: str) -> str:
+    """Return text to append to an error about `sqlite:///NAME`, which is a relative path in SQLAlchemy. Otherwise return ""."""
+    match = re.fullmatch(r"(?i)sqlite:///([^/].*)", url)
+    if match is None or _has_credentials(match[1]):
+        return ""
+    return f". This URL names an absolute path; for one in the working directory, write sqlite:{match[1]}"
+
+
+def _has_history_tables(path: Path) -> bool:
+    """Return whether a file is an application's database in which a `SqlHistory` has its tables."""
+    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as connection:
+        return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'jmsclient_entries'").fetchall())
+    return False
+
+
+def _open_application_sqlite(path: Path, namespace: str, operation_timeout: float) -> DocumentHistory:
+    from jmsclient.history.sql.store import SqlHistory
+
+    connect = partial(sqlite3.connect, f"{path.as_uri()}?mode=rw", uri=True)
+    history = SqlHistory(connect, namespace=namespace, operation_timeout=operation_timeout)
+    history.display_url = f"sqlite:{path}"
+    return history
 
 
 def _has_credentials(path: str) -> bool:

@@ -22,10 +22,11 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.registry import single_broker
+from jmsclient.transport.url_objects import Url, url_text
 
 
 def connect(
-    url: str | None = None,
+    url: Url | None = None,
     *,
     client_id: str | None = None,
     username: str | None = None,
@@ -57,7 +58,7 @@ def connect(
         StoreError: The embedded broker's store file is unusable.
     """
     core = open_connection(
-        url,
+        url_text(url),
         client_id=client_id,
         username=username,
         password=password,

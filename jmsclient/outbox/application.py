@@ -26,6 +26,7 @@ from jmsclient.outbox import writer
 from jmsclient.outbox.records import MessageOptions, new_content, to_record, uuid_search
 from jmsclient.outbox.relay import NO_BROKER, Relay
 from jmsclient.settings import read_settings
+from jmsclient.transport.url_objects import url_text
 
 _clocks: list[Clock] = [SYSTEM_CLOCK]
 """The last one is the clock of every `Outbox` in this process."""
@@ -56,6 +57,7 @@ class Outbox:
     """
 
     def __init__(self, database: Any = None, *, namespace: str | None = None) -> None:
+        database = url_text(database)
         self._is_history_borrowed = isinstance(database, DocumentHistory)
         self.namespace: str = database.namespace if self._is_history_borrowed else namespace or read_settings()["namespace"]
         check_key_part("namespace", self.namespace)

@@ -21,6 +21,7 @@ from jmsclient.transport.contract import (
     TransportSession,
 )
 from jmsclient.transport.registry import find_backend, parse_url
+from jmsclient.transport.url_objects import Url, url_text
 from jmsclient.worker.worker import Worker, config_of
 
 MAX_LISTED_MESSAGES = 100_000
@@ -63,9 +64,9 @@ class TestBroker:
     __test__ = False  # keeps pytest from collecting this class because of its name
 
     def __init__(
-        self, worker: Worker | Startable | None = None, *, url: str | None = None, request_timeout: Duration = 30.0
+        self, worker: Worker | Startable | None = None, *, url: Url | None = None, request_timeout: Duration = 30.0
     ) -> None:
-        self.url = url or f"embedded:test-{secrets.token_hex(8)}?private=yes"
+        self.url = url_text(url or "") or f"embedded:test-{secrets.token_hex(8)}?private=yes"
         """The broker's URL."""
         self._worker = worker
         self._original_url: str | None = None

@@ -19,6 +19,7 @@ from jmsclient.options import (
     Retry,
     TriggerOptions,
 )
+from jmsclient.transport.url_objects import Url
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.spec import HISTORY_TTL
 from jmsclient.trigger.middleware import Middleware
@@ -41,7 +42,7 @@ class TriggerSettings(TypedDict, total=False):
     and `no_local` must match the existing subscription, or the broker may delete its messages. Default: None."""
     no_local: bool
     """With `adopt="unshared"`, whether the subscription leaves out messages that are sent with its client id. Default: False."""
-    history: str | DocumentHistory | None
+    history: Url | DocumentHistory | None
     """A URL, an open history, or None for no duplicate detection. Default: the worker's."""
     resolver: Callable[..., Any] | None
     """Decides whether a message was processed if the history cannot tell. It takes a `ResolverRequest` and returns a `Status`,

@@ -10,7 +10,7 @@ from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, suppress
 
 from jmsclient.concurrency.contexts import ApplicationContext
-from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop
+from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, run_on_new_loop
 from jmsclient.errors import CloseTimeout, IllegalStateError
 from jmsclient.worker.connector import StoppedEarly
 
@@ -45,7 +45,7 @@ class AsyncLifespan:
     def __enter__(self) -> tuple[ApplicationLoop, ApplicationContext]:
         if self._host is None:
             in_context = contextvars.copy_context().run
-            threading.Thread(target=in_context, args=(asyncio.run, self._run()), name=self._name, daemon=True).start()
+            threading.Thread(target=in_context, args=(run_on_new_loop, self._run()), name=self._name, daemon=True).start()
         else:
             self._host.call_soon(lambda: asyncio.create_task(self._run(), name=self._name))
         try:

@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from typing import Any, TypeVar, cast
 
 from jmsclient.clock import Duration, to_seconds
-from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.destination import Destination, Queue, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, TransientError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.options import (
@@ -23,6 +23,7 @@ from jmsclient.options import (
     check_seconds,
 )
 from jmsclient.settings import SettingsSource
+from jmsclient.transport.url_objects import url_text
 from jmsclient.trigger.declaration.binding import bind_handler, conversion_problems
 from jmsclient.trigger.declaration.joins import Activation, JoinKind, JoinSpec
 from jmsclient.trigger.middleware import Middleware, checked_middleware
@@ -30,6 +31,7 @@ from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
 from jmsclient.worker.trigger_tables import TriggerTables
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+TOPIC_ADVICE = "For both to get every message, send to a topic and give each trigger its own subscription="
 
 
 def _convert_deprecated_retry(settings: dict[str, Any]) -> None:
@@ -96,7 +98,11 @@ class TriggerRegistry:
     def _check_names(self, names: Collection[str]) -> None:
         for name in names:
             if name in self.definitions:
-                raise ConfigurationError(f"trigger {display_name(name)!r} is declared twice: give the second one a name=")
+                text = f"trigger {display_name(name)!r} is declared twice: give the second one a name="
+                first = self.definitions[name]
+                if first.has_default_name and isinstance(first.destination, Queue):
+                    text += f" if the two are to share the queue's messages. {TOPIC_ADVICE}"
+                raise ConfigurationError(text)
         for parent in self._parents:
             parent._check_names(names)
 
@@ -181,7 +187,9 @@ class TriggerRegistry:
         if not isinstance(settings.get("retry"), Retry | None):
             settings["retry"] = Retry(settings["retry"])
         checked_middleware(settings.get("middleware", ()))
-        check_history(settings.get("history"))
+        if "history" in settings:
+            settings["history"] = url_text(settings["history"])
+            check_history(settings["history"])
         if settings.get("error_destination") is not None:
             settings["error_destination"] = parse_destination(settings["error_destination"])
 

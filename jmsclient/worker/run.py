@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Exit
 from dataclasses import replace
 from functools import partial
 from typing import Any
+from weakref import WeakSet
 
 from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.concurrency.contexts import ApplicationContext
@@ -31,9 +32,11 @@ from jmsclient.history.registry import open_history
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
 from jmsclient.settings import LayeredSettings
+from jmsclient.system.exit_hooks import at_exit
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.pool import ConnectionPool
+from jmsclient.transport.url_objects import url_text
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.middleware import Middleware, checked_middleware
@@ -41,6 +44,7 @@ from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.trigger.subscription import check_unique_subscriptions
 from jmsclient.worker.async_host import HostedRun
+from jmsclient.worker.competing_triggers import competing_triggers
 from jmsclient.worker.config import WorkerConfig
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
 from jmsclient.worker.control import handle_request
@@ -177,6 +181,8 @@ class WorkerRun:
             self._close(0.0)
             self._stop_journal()
             raise
+        if not self._blocking:
+            _started_runs.add(self)
         work = ", ".join(map(display_name, self.triggers)) or "no trigger, and only relays the outbox"
         namespaces = self._namespaces()
         if namespaces not in ([], [self._name]):
@@ -255,13 +261,16 @@ class WorkerRun:
             with tables.citing_origins(definition):
                 declarations.append(self._declaration(name, tables))
         check_unique_subscriptions(declarations)
+        if not self._config.initial_states:
+            for warning in competing_triggers(self._config.declared()):
+                logger_of("worker").warning("%s", warning)
         return declarations
 
     def _declaration(self, name: str, tables: TriggerTables) -> Declaration:
         definition, destinations = self._config.configured(name, tables), tables.destinations
         options = definition.settings["options"]
         assert options is not None
-        history = self._open_history(definition.settings["history"], options.operation_timeout)
+        history = self._open_history(url_text(definition.settings["history"]), options.operation_timeout)
         middleware = checked_middleware([*self._middleware, *definition.settings.get("middleware", ())])
         return Declaration(
             **definition.with_settings(history=history, middleware=middleware).arguments(),
@@ -468,3 +477,20 @@ class WorkerRun:
         journal, self._journal = self._journal, None
         if journal is not None:
             journal.stop()
+
+
+_started_runs: WeakSet[WorkerRun] = WeakSet()
+"""The runs that `Worker.start` has begun. Their threads are daemons, which do not keep the program alive."""
+
+
+def _warn_of_running_workers() -> None:
+    for run in list(_started_runs):
+        if run.running and run.process == os.getpid():
+            logger_of("worker").warning(
+                "the program ends while worker %r is running, which cuts off its handlers: start() does not wait. "
+                "End a script with worker.run() instead, or call worker.stop() before the exit",
+                run._name,
+            )
+
+
+at_exit(_warn_of_running_workers)

@@ -1,6 +1,6 @@
 """The public `Worker` class. `WorkerConfig` holds its settings, and `WorkerRun` holds the resources of one start.
 
-A worker installs no signal handlers (see `shutdown.py`). Its threads have names, and are joined when it stops. Call `trigger`,
+Only `run` installs signal handlers (see also `shutdown.py`). Its threads have names, and are joined when it stops. Call `trigger`,
 `start` and `run` from a single thread. Any thread may call `stop`, and a signal handler may call `request_stop`.
 
 Other packages reach the internals only through the four functions at the end of this module.
@@ -10,16 +10,19 @@ Rules: TR-28, TR-45, TR-72, RA-16.
 
 from __future__ import annotations
 
+import inspect
 import os
 import threading
+import warnings
 from _thread import get_ident
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from functools import cached_property
+from contextlib import AbstractContextManager, contextmanager
+from functools import cached_property, partial
 from types import EllipsisType, TracebackType
 from typing import Any, Self, SupportsFloat, Unpack
 
 from jmsclient.clock import Duration, to_seconds
+from jmsclient.concurrency.event_loops import running_loop
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination
 from jmsclient.errors import (
@@ -33,18 +36,25 @@ from jmsclient.options import (
 )
 from jmsclient.outbox import Outbox
 from jmsclient.outbox.relay import Relay
+from jmsclient.transport.url_objects import Url, url_text
 from jmsclient.trigger.declaration.joins import Activation, JoinKind
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.async_host import HostedRun
-from jmsclient.worker.config import WorkerConfig
+from jmsclient.worker.config import Lifespan, WorkerConfig
 from jmsclient.worker.connector import StoppedEarly
 from jmsclient.worker.definition import TriggerSettings
 from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
 from jmsclient.worker.registry import Function
 from jmsclient.worker.router import Router, registry_of
 from jmsclient.worker.run import WorkerRun
+from jmsclient.worker.signal_handlers import RaisingSignalHandlers
 from jmsclient.worker.stop_report import StopReport
+
+RUN_IN_LOOP_TEXT = (
+    "worker.run() blocks the running event loop, and cannot be awaited; "
+    "in a coroutine, write `async with worker:` and inside it `await worker.wait_stopped()`"
+)
 
 
 @forward_deprecated_members
@@ -60,7 +70,7 @@ class Worker:
         history: A history URL or object. None disables duplicate detection regardless of the settings.
         grace: Seconds that handlers get when the worker stops. Default: 30, but no limit for read ahead messages, which the
             broker cannot redeliver.
-        lifespan: Takes the worker and returns a plain or async context manager that is entered around the run.
+        lifespan: Takes the worker or nothing, and returns a plain or async context manager that is entered around the run.
         middleware: Runs around every handler, the first outermost.
         outbox: An application `Outbox` whose messages the worker relays.
         options: Less common settings.
@@ -74,16 +84,17 @@ class Worker:
 
     def __init__(
         self,
-        url: str | None = None,
+        url: Url | None = None,
         *,
         name: str | None = None,
-        history: str | DocumentHistory | EllipsisType | None = ...,
+        history: Url | DocumentHistory | EllipsisType | None = ...,
         grace: Duration | None = None,
-        lifespan: Callable[[Worker], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
+        lifespan: Callable[[Worker], Lifespan] | Callable[[], Lifespan] | None = None,
         middleware: Sequence[Middleware] = (),
         outbox: Outbox | None = None,
         options: WorkerOptions | None = None,
     ) -> None:
+        url = url_text(url)
         if url and not isinstance(url, str):
             raise ConfigurationError(f"url=<{type(url).__name__}>: expected a str such as 'amqp://host', or None")
         if lifespan is not None and not callable(lifespan):
@@ -91,9 +102,9 @@ class Worker:
         self._config = WorkerConfig(
             url,
             name=name,
-            history=history,
+            history=url_text(history),
             grace=to_seconds(grace),
-            lifespan=None if lifespan is None else lambda: lifespan(self),
+            lifespan=None if lifespan is None else _bind_lifespan(lifespan, self),
             outbox=outbox,
             options=options,
         )
@@ -217,8 +228,8 @@ class Worker:
     def start(self) -> None:
         """Connect, open the histories and start all triggers.
 
-        Unlike `run`, this tries each broker URL only once. Errors from the lifespan propagate. A failed start leaves nothing
-        open.
+        Unlike `run`, this returns at once, and tries each broker URL only once. Call `stop` before the program ends. Errors from
+        the lifespan propagate. A failed start leaves nothing open.
 
         Raises:
             ConfigurationError: A setting is invalid.
@@ -260,7 +271,8 @@ class Worker:
         """Start the worker, block until `request_stop`, and stop it.
 
         An unreachable broker is retried according to `reconnect`. Permanent errors, such as a wrong password, are raised at
-        once. An exception such as KeyboardInterrupt stops the worker gracefully and propagates.
+        once. An exception such as KeyboardInterrupt stops the worker gracefully and propagates. On the main thread, SIGTERM
+        does the same with SystemExit, unless the program handles that signal. In a coroutine, use `async with worker` instead.
 
         Returns:
             What happened to each trigger's messages during the stop.
@@ -269,7 +281,11 @@ class Worker:
             ConnectionLostError: The connection is permanently lost.
             JmsClientError: As for `start`.
         """
-        return self._run_until_stopped(lambda: None)
+        blocks_loop = running_loop() is not None
+        if blocks_loop and not self._runs_in_this_process():  # a running worker raises an error instead
+            warnings.warn(RUN_IN_LOOP_TEXT, RuntimeWarning, stacklevel=2)
+        with RaisingSignalHandlers(blocks_loop=blocks_loop):
+            return self._run_until_stopped(lambda: None)
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until a stop is requested or the connection is permanently lost.
@@ -399,6 +415,20 @@ class Worker:
             yield self._config.subscriptions()
         finally:
             self._config = original
+
+
+def _bind_lifespan(lifespan: Callable[..., Lifespan], worker: Worker) -> Callable[[], Lifespan]:
+    """Pass the worker to a lifespan, unless it has no parameter. A decorator's wrapper that requires the worker still gets it."""
+    takes_nothing = _accepts(lifespan, follow_wrapped=False) and not _accepts(lifespan, worker, follow_wrapped=True)
+    return lifespan if takes_nothing else partial(lifespan, worker)
+
+
+def _accepts(function: Callable[..., Any], *arguments: object, follow_wrapped: bool) -> bool:
+    try:
+        inspect.signature(function, follow_wrapped=follow_wrapped).bind(*arguments)
+    except (TypeError, ValueError):  # the latter if the function has no signature
+        return False
+    return True
 
 
 def _seconds(name: str, value: Duration | None) -> float | None:

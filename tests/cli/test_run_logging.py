@@ -73,3 +73,26 @@ def test_level_alone_keeps_the_format_and_the_flag_still_governs_the_library(jms
     output = run(jmsclient, "--log-format", "json", "--log-level", "warning", at_import="logging.basicConfig(level='DEBUG')")
     assert "details" in [json.loads(line)["message"] for line in output.splitlines() if line.startswith("{")]
     assert "runs orders" not in output
+
+
+@pytest.mark.parametrize(
+    "setup", [{"at_import": "logging.basicConfig(format='> %(message)s')"}, {"at_start": "logging.basicConfig(filename='app.log')"}]
+)
+def test_log_format_that_has_no_effect_is_reported(jmsclient, setup):
+    lines = run(jmsclient, "--log-format", "json", **setup).splitlines()
+    (warning,) = [json.loads(line) for line in lines if "--log-format has no effect" in line]
+    assert warning["level"] == "warning"
+
+
+@pytest.mark.parametrize(
+    ("emit", "logger"), [("logger.log(record)", ""), ("from loguru import logger; logger.log(record)", "shop")]
+)
+def test_records_that_go_to_loguru_are_printed_once(jmsclient, emit, logger):
+    jmsclient.write("loguru.py", "class Logger:\n    def log(self, record): print(record.getMessage())\nlogger = Logger()")
+    code = (
+        "from loguru import logger\n"
+        f"class Intercept(logging.Handler):\n    def emit(self, record): {emit}\n"
+        f"logging.getLogger({logger!r}).addHandler(Intercept())"
+    )
+    output = run(jmsclient, at_import=code)
+    assert (output.count("booking"), output.count("runs orders")) == (1, 1)

@@ -301,7 +301,7 @@ def test_trigger_settlements_create_spans(jms: Jms, spans: Spans) -> None:
 
     jms.run(worker)
     jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
-    jms.settled()
+    assert len(jms.dead_letters) == 1  # without a history, the redelivery is In Doubt
     settlements = [span for span in spans.ended if span.attributes["messaging.operation.type"] == "settle"]
     assert [(span.name, span.parent.span_id) for span in settlements] == [("release orders", 9), ("ack orders", 9)]
 

@@ -176,6 +176,7 @@ def test_failed_member_of_a_batch_sends_nothing(jms):
         jms.send("orders", body)
     jms.run(worker)
     assert [message.body for message in jms.sent("invoices")] == ["1.0", "5.0", "5.1"]
+    assert [message.body for message in jms.dead_letters] == ["2"]
 
 
 def test_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import Any, BinaryIO
 import pytest
 
 from jmsclient.system.lifeline import spawn
+from jmsclient.worker.signal_handlers import SIGNAL_ECHO
 from tests.support.fork_server import ForkedProcess, run_python
 from tests.support.waiting import wait_until
 
@@ -53,6 +55,7 @@ class RunningCommand:
     output: Path
     lifeline: BinaryIO | None = None
     """A pipe to the process that replaces signals on Windows, which cannot send Ctrl-C to a single process."""
+    is_signalled: bool = False
 
     def text(self) -> str:
         return self.output.read_text(encoding="utf-8")
@@ -68,7 +71,11 @@ class RunningCommand:
 
         wait_until(is_printed, timeout, message=lambda: f"did not print {text!r} {times} times:\n{self.text()}")
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: signal.Signals, *, at_once: bool = False) -> None:
+        """Send a signal. Unless `at_once`, first wait until it no longer counts as the same request as an earlier one."""
+        if self.is_signalled and not at_once:
+            time.sleep(SIGNAL_ECHO + 0.1)
+        self.is_signalled = True
         if self.lifeline is None:
             self.process.send_signal(number)
         else:

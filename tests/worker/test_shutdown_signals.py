@@ -28,6 +28,7 @@ def started() -> Iterator[list[Event]]:
 @pytest.fixture
 def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
     """Yield a worker that stops after five seconds, so that a lost signal cannot hang the test."""
+    monkeypatch.setattr("jmsclient.worker.signal_handlers.SIGNAL_ECHO", 0.0)
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)

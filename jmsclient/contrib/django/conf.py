@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from django.conf import settings
 
 from jmsclient import ConfigurationError, WorkerOptions
+from jmsclient.transport.url_objects import url_text
 
 _TYPES: dict[str, tuple[type, ...]] = {
     "URL": (str, type(None)),
@@ -38,6 +39,7 @@ def project_settings() -> ProjectSettings:
     configured = getattr(settings, "JMSCLIENT", {})
     if not isinstance(configured, Mapping):
         raise ConfigurationError(f"the JMSCLIENT setting is a {type(configured).__name__}: expected a dict")
+    configured = {key: url_text(value) if key in ("URL", "HISTORY") else value for key, value in configured.items()}
     for key, value in configured.items():
         if key not in _TYPES:
             raise ConfigurationError(f"JMSCLIENT has the unknown key {key!r}: expected {', '.join(_TYPES)}")

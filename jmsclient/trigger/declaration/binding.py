@@ -18,6 +18,7 @@ from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.errors import ConfigurationError
+from jmsclient.events import logger_of
 from jmsclient.history.contract import HistoryTransaction, TransactionStyle
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
@@ -39,6 +40,8 @@ from jmsclient.trigger.delivery import Delivery, Queued
 Argument = Callable[[Message, Delivery], Any]
 INJECTING_FRAMEWORKS = ("fastapi.", "fast_depends.", "faststream.")
 """The packages whose markers, such as `Depends`, are no usable defaults, because only their framework replaces them."""
+SEND_ADVICE = "To send a result, take a Delivery parameter and call delivery.send(destination, body) or delivery.reply(body)"
+_BODY_TYPES = (dict, list, str, bytes, Message)
 CONTEXT_NAME = re.compile(r"\b(Message|Delivery|HistoryTransaction)\b")
 STYLE_REQUIREMENTS: dict[TransactionStyle, str] = {
     "plain": "on an AsyncEngine, a HistoryTransaction requires `async def`, also for any decorator; or pass SqlHistory an Engine",
@@ -188,11 +191,24 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
     if isinstance(result, Coroutine | Generator):
         result.close()  # avoids Python's "never awaited" warning
     elif isinstance(result, Queued) or not isinstance(result, Awaitable | AsyncGenerator):
+        warn_of_result(function, result)
         return
     raise ConfigurationError(
         f"handler {_name(function)} returned a {type(result).__name__} that never ran: "
         "declare it and any decorator's wrapper `async def`, or await or iterate the result inside the handler"
     )
+
+
+def warn_of_result(function: Callable[..., Any], result: object) -> None:
+    """Log once per handler that its result is dropped, if the result looks like a message that it meant to send."""
+    kind = type(result)
+    if issubclass(kind, _BODY_TYPES) or hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_dump"):
+        _warn_of_result(_name(function), kind.__name__)
+
+
+@functools.cache
+def _warn_of_result(handler: str, kind: str) -> None:
+    logger_of("trigger").warning("handler %s returned a %s, which the worker ignores. %s", handler, kind, SEND_ADVICE)
 
 
 class BatchCall:
@@ -274,7 +290,7 @@ def _plan_arguments(
         )
     if inspect.isgeneratorfunction(called_function(function)) or inspect.isasyncgenfunction(called_function(function)):
         raise ConfigurationError(
-            f"handler {_name(function)} is a generator, so calling it runs nothing; use return instead of yield"
+            f"handler {_name(function)} is a generator, so calling it runs nothing; remove yield. {SEND_ADVICE}"
         )
     try:
         parameters = parameters_of(function)

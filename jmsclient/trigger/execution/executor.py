@@ -27,7 +27,7 @@ from jmsclient.jms.session import Session
 from jmsclient.system.fork import await_contained, call_contained, exit_child, forks
 from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.contract import Peer
-from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, reject_lazy_result, wraps_async
+from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, reject_lazy_result, warn_of_result, wraps_async
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import Delivery, PendingMessage
 from jmsclient.trigger.execution.batch import (
@@ -266,7 +266,8 @@ class HandlerExecutor:
         call = item.call
         call.thread, call.task, call.state = get_ident(), asyncio.current_task(), RUNNING
         try:
-            await await_contained(self._function(item.message))
+            if (result := await await_contained(self._function(item.message))) is not None:
+                warn_of_result(self._declaration.function, result)
             call.state = RETURNED
         except BaseException as error:  # noqa: BLE001  # any error, including cancellation, is the result of the call
             call.fail(error)
@@ -327,7 +328,8 @@ class HandlerExecutor:
                 await self._await_in_transaction(job, arguments)
                 return
             try:
-                await self._await_handler(job, arguments)
+                if (result := await self._await_handler(job, arguments)) is not None:
+                    warn_of_result(self._declaration.function, result)
             finally:
                 requests = arguments.close()
                 if transaction is not None:
@@ -358,7 +360,8 @@ class HandlerExecutor:
 
         async def call_handler() -> None:
             try:
-                await self._await_handler(job, arguments)
+                if (result := await self._await_handler(job, arguments)) is not None:
+                    warn_of_result(self._declaration.function, result)
             finally:
                 requests = arguments.close()
             self._record_return(call, arguments, requests)

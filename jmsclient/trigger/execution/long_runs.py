@@ -17,6 +17,7 @@ from typing import Any
 
 from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.execution.loop_deadline import LoopDeadline
 from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.state.call_record import CallRecord
 
@@ -81,6 +82,8 @@ def _coroutine_frames(coroutine: Any) -> Iterator[FrameSummary]:
         yield FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name, lookup_line=False)
         is_wrapper = frame.f_code is await_contained.__code__
         coroutine = frame.f_locals.get(_AWAITED_ARGUMENT) if is_wrapper else getattr(coroutine, "cr_await", None)
+        if isinstance(coroutine, LoopDeadline):
+            coroutine = coroutine.coroutine
 
 
 def _describe(stack: list[FrameSummary]) -> str:

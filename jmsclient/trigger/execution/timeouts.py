@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import dropwhile
 from types import FunctionType, TracebackType
-from typing import Any
+from typing import Any, cast
 
 from jmsclient.clock import Clock
 from jmsclient.destination import display_name
@@ -25,6 +25,7 @@ from jmsclient.errors import HandlerTimeoutError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.system.fork import await_contained
 from jmsclient.trigger.execution.batch import HandlerJob, Job
+from jmsclient.trigger.execution.loop_deadline import LoopDeadline
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
 from jmsclient.trigger.execution.thread_stacks import thread_stacks
 from jmsclient.trigger.execution.transaction import HandlerTransaction
@@ -34,11 +35,6 @@ from jmsclient.trigger.state.work_item import ResolverCall
 
 IDLE_TIMEOUT = 20.0
 """Seconds without a call after which a call thread ends."""
-DEADLINE_CHECK_INTERVAL = 0.1
-"""Seconds between checks of an async handler's deadline.
-
-The deadline is polled, because the event loop's own timers would ignore a test's clock.
-"""
 
 
 class HandlerAbandonedError(JmsClientError):
@@ -143,29 +139,31 @@ class HandlerTimeout:
         finally:
             self._stuck.deadlines.pop(job, None)
 
-    async def wait_for(self, coroutine: Coroutine[Any, Any, object], job: HandlerJob) -> None:
+    async def wait_for(self, coroutine: Coroutine[Any, Any, object], job: HandlerJob) -> object:
         """Await an async handler. If it exceeds the timeout, cancel it and raise HandlerTimeoutError.
 
+        The time for which other code blocks the event loop does not count.
         If a thread is still working for the handler, abandon the call instead, because cancellation does not stop a thread.
         """
         loop, timeout_scope = asyncio.get_running_loop(), asyncio.timeout(None)
-        deadline = self._clock.monotonic() + self._seconds
+        deadline = LoopDeadline(coroutine, self._seconds, self._clock)
         handle: asyncio.TimerHandle
         has_running_thread = False
 
         def check() -> None:
             nonlocal handle, has_running_thread
-            if (remaining := deadline - self._clock.monotonic()) > 0:
-                handle = loop.call_later(min(remaining, DEADLINE_CHECK_INTERVAL), check)
+            if (delay := deadline.check()) > 0:
+                self._stuck.deadlines[job] = deadline.at
+                handle = loop.call_later(delay, check)
             else:
                 timeout_scope.reschedule(loop.time())
                 has_running_thread = thread_jobs.are_running()
 
-        handle = loop.call_later(min(self._seconds, DEADLINE_CHECK_INTERVAL), check)
+        handle = loop.call_later(deadline.delay, check)
         try:
             with tracking_thread_jobs(loop, coroutine) as thread_jobs:
                 async with timeout_scope:
-                    await await_contained(coroutine)
+                    return await await_contained(cast("Coroutine[Any, Any, object]", deadline))
         except Exception as error:
             if not timeout_scope.expired():
                 raise

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import math
+import reprlib
 from collections.abc import Callable
 from datetime import timedelta
 from json import JSONDecodeError
@@ -150,10 +151,10 @@ class FailurePolicy:
         return 0 if retry is None else max(0, retry.times + 1 - item.attempt + item.earlier_runs)
 
     def _explain_no_retry(self, item: WorkItem, error: BaseException) -> str:
-        """Return a log suffix that explains why `retry` did not apply, or "" if no retries are configured."""
+        """Return a log suffix that explains why `retry` did not apply, or "" if no retry was asked for."""
         retry = self._declaration.retry
         if retry is None or not retry.times:
-            return ""
+            return "; its retry_after has no effect, because the trigger has no retry=" if _retry_afters(error) else ""
         if _is_outcome_unknown(error):
             return "; it is not retried, because it may have taken effect"
         if unlisted := _unlisted_errors(error, retry.on):
@@ -186,7 +187,7 @@ class FailurePolicy:
             text = (
                 f"failed ({describe_error(error) or type(error).__name__}): it will be redelivered in {delay:g} s, "
                 f"because the broker does not "
-                "allow holding it that long"
+                f"allow holding it that long{_explain_invalid_delay(error)}"
             )
             self._emit("retrying", item, logging.WARNING, text, error=error)
             return (yield from self._disposal.redeliver(item, error, delay))
@@ -195,7 +196,7 @@ class FailurePolicy:
         self._counters.retrying += 1
         level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
         text = f"failed ({describe_error(error) or type(error).__name__}): retry {retry_number} of {retry.times} in {delay:g} s"
-        self._emit("retrying", item, level, text, error=error)
+        self._emit("retrying", item, level, text + _explain_invalid_delay(error), error=error)
         store_errors = self._counters.store_errors
         yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)
         was_resent = self._counters.store_errors != store_errors
@@ -278,11 +279,22 @@ def _unlisted_errors(error: BaseException, kinds: tuple[type[Exception], ...]) -
     return [error]
 
 
-def _requested_delay(error: BaseException) -> float | None:
-    """Return a TransientError's `retry_after` in seconds, or the longest in an exception group."""
+def _retry_afters(error: BaseException) -> list[object]:
+    """Return a TransientError's `retry_after` if it has one, or those in an exception group."""
     if isinstance(error, BaseExceptionGroup):
-        return max((delay for delay in map(_requested_delay, error.exceptions) if delay is not None), default=None)
-    return _to_seconds(error.retry_after) if isinstance(error, TransientError) else None
+        return [value for member in error.exceptions for value in _retry_afters(member)]
+    return [error.retry_after] if isinstance(error, TransientError) and error.retry_after is not None else []
+
+
+def _requested_delay(error: BaseException) -> float | None:
+    """Return the longest valid `retry_after` in seconds."""
+    return max((delay for delay in map(_to_seconds, _retry_afters(error)) if delay is not None), default=None)
+
+
+def _explain_invalid_delay(error: BaseException) -> str:
+    """Return a log suffix about a `retry_after` that is ignored, or "" if there is none."""
+    invalid = [value for value in _retry_afters(error) if _to_seconds(value) is None]
+    return f"; retry_after={reprlib.repr(invalid[0])} is ignored: pass seconds as a number, or a timedelta" if invalid else ""
 
 
 def _is_outcome_unknown(error: BaseException) -> bool:

@@ -433,6 +433,9 @@ class InFlight:
         """Emit an event about a message. The log line names the trigger and the message, followed by `text`. `fields` are added to
         the event. An `error` at the level ERROR also goes to Sentry.
         """
+        if error is not None:
+            for observe in tuple(instruments.error_observers):
+                observe(self._context.declaration.name, item.message.message_id, error)
         if error is not None and level >= logging.ERROR:
             log = partial(self._log, name, item, level, text, error, answer, by, fields)
             report_failure(self._context.declaration.name, item, error, log)

@@ -53,7 +53,7 @@ def test_log_record_includes_trigger_message_id_and_attempt(
     worker.trigger("orders", name="book", retry=Retry(1, first=0.001), **settings)(handler)
     jms.run(worker)
     ids = [jms.send("orders") for _ in range(3)]
-    jms.settled()
+    assert len(jms.dead_letters) == 3
     log.warning("elsewhere")
     assert sorted(lines) == [
         *(f"{message_id} book {message_id} {attempt}" for message_id in ids for attempt in (1, 2)),

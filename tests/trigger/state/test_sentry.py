@@ -15,6 +15,8 @@ from starlette.testclient import TestClient
 from jmsclient import Delivery, Middleware, Retry, TransientError, Worker
 from tests.support.waiting import TIMEOUT, wait_until
 
+pytestmark = pytest.mark.filterwarnings("ignore:the test has not read these dead letters")  # the tests read Sentry's events
+
 
 class MemoryTransport(sentry_sdk.Transport):
     def __init__(self):

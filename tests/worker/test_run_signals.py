@@ -1,0 +1,115 @@
+"""`Worker.run` stops gracefully at a signal, and the ways to run a worker that cannot do so get a warning."""
+
+import asyncio
+import signal
+import sys
+import threading
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import Worker, connect
+from jmsclient.worker import signal_handlers
+from jmsclient.worker.shutdown import Signals
+from jmsclient.worker.signal_handlers import INTERRUPTED, RaisingSignalHandlers
+from tests.support.fork_server import run_python
+from tests.support.waiting import TIMEOUT, wait_until
+
+STOPS = [(signal.SIGTERM, SystemExit), (signal.SIGINT, KeyboardInterrupt)]
+
+
+@pytest.fixture(autouse=True)
+def _default_handlers():
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler), signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    yield
+    signal.signal(signal.SIGINT, previous[0])
+    signal.signal(signal.SIGTERM, previous[1])
+
+
+@pytest.fixture
+def signalled(monkeypatch):
+    """Return a function that builds a worker which gets a signal while a handler runs, and the list of finished calls."""
+
+    def build(number):
+        url, began, finished = f"embedded:{uuid4().hex}", threading.Event(), []
+        worker = Worker(url, history="memory:")
+        stopping = threading.Event()
+        stop = worker.stop
+
+        @worker.trigger("orders")
+        def book(order: str) -> None:
+            began.set()
+            finished.append(stopping.wait(TIMEOUT))
+
+        def wait():
+            with connect(url) as connection:
+                connection.send("orders", "tea")
+            assert began.wait(TIMEOUT)
+            signal.raise_signal(number)
+
+        monkeypatch.setattr(worker, "wait", wait)
+        monkeypatch.setattr(worker, "stop", lambda grace: stopping.set() or stop(grace))
+        return worker, finished
+
+    return build
+
+
+@pytest.mark.parametrize(("number", "error"), STOPS)
+def test_signal_lets_the_handler_finish_and_then_ends_the_program(signalled, number, error):
+    worker, finished = signalled(number)
+    with pytest.raises(error) as caught:
+        worker.run()
+    assert (finished, getattr(caught.value, "code", 0)) == ([True], 0)
+    assert (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)) == (signal.SIG_DFL, signal.default_int_handler)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_handler_of_the_program_is_kept(signalled, number):
+    (worker, finished), received = signalled(number), []
+    signal.signal(number, lambda number, _: received.append(number))
+    assert (worker.run().clean, finished, received) == (True, [True], [number])
+
+
+@pytest.mark.parametrize(("number", "error"), STOPS)
+def test_run_in_a_coroutine_warns_and_stops_at_one_signal(signalled, number, error):
+    worker, finished = signalled(number)
+
+    async def main():
+        if number == signal.SIGTERM and sys.platform != "win32":
+            asyncio.get_running_loop().add_signal_handler(number, worker.request_stop)
+        with pytest.warns(RuntimeWarning, match="async with worker"), pytest.raises(error):
+            worker.run()
+
+    asyncio.run(main())
+    assert finished == [True]
+
+
+@pytest.mark.parametrize("echo", [signal.SIGTERM, signal.SIGINT])
+def test_signals_that_arrive_together_are_one_request(monkeypatch, echo):
+    monkeypatch.setattr(signal_handlers, "SIGNAL_ECHO", TIMEOUT)
+    with Signals(lambda _: None) as signals:
+        signal.raise_signal(signal.SIGINT)
+        signal.raise_signal(echo)
+    assert signals.requests == 1
+    with RaisingSignalHandlers(blocks_loop=False):
+        with pytest.raises(KeyboardInterrupt):
+            signal.raise_signal(signal.SIGINT)
+        signal.raise_signal(echo)
+        monkeypatch.setattr(signal_handlers, "SIGNAL_ECHO", 0)
+        with pytest.raises(SystemExit, match=str(INTERRUPTED)):
+            signal.raise_signal(signal.SIGTERM)
+
+
+def test_run_works_outside_the_main_thread():
+    worker = Worker(f"embedded:{uuid4().hex}", history="memory:")
+    worker.trigger("orders")(lambda: None)
+    (thread := threading.Thread(target=worker.run)).start()
+    wait_until(lambda: worker.triggers)
+    assert worker.stop().clean
+    thread.join()
+
+
+@pytest.mark.parametrize(("end", "warns"), [("", True), ("del worker", True), ("worker.stop()", False)])
+def test_script_that_ends_with_a_started_worker_gets_a_warning(tmp_path, end, warns):
+    script = f"import jmsclient\nworker = jmsclient.Worker('embedded:')\nworker.trigger('q')(lambda: None)\nworker.start()\n{end}"
+    assert ("worker.run()" in run_python("-c", script, folder=tmp_path).stderr) is warns
