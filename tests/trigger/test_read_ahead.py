@@ -65,7 +65,7 @@ def test_read_ahead_message_outwaits_a_foreign_claim_and_its_duplicate_is_skippe
     key = {"trigger": "t", "id": "1", "source": "uuid", "token": "other"}
     history.exchange([Claim(**key, owner="elsewhere", lease=60.0)])
     worker = Worker("embedded:read-ahead", history=history)
-    worker.trigger(READ_AHEAD_QUEUE, name="t", non_persistent="read_ahead", ordered=False)(lambda body: ran.append(body))
+    worker.trigger(READ_AHEAD_QUEUE, name="t", non_persistent="read_ahead", ordered=False)(lambda: ran.append("tea"))
     with connect("embedded:read-ahead") as connection, worker:
         trigger, producer = worker.triggers["t"], connection.create_session().create_producer(Q, persistent=False)
         producer.send("tea", properties={"uuid": "1"})

@@ -40,7 +40,7 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 TIMER_SLACK = 0.001
 """Waits that are due within this many seconds of each other end together, so that a batch is retried as a whole."""
 TAKEN_RECHECK_INTERVAL = 0.1
-"""Seconds between the claims of a read-ahead message that is in progress elsewhere. It is short, because the message holds a slot."""
+"""Seconds between the claims of a read-ahead message that is in progress elsewhere. The message holds a slot meanwhile."""
 
 
 class PolicyRunner:
