@@ -29,7 +29,7 @@ from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
 from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY, unclaimed_completion
 from jmsclient.trigger.state.lane_group import DuplicateWaiters
 from jmsclient.trigger.state.sentry import report_failure
-from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
+from jmsclient.trigger.state.work_item import WorkItem, is_usable_id, readable_body_hash, separate_id
 
 FLUSH_TIMEOUT = 5.0
 MAX_UNSEEN = 100_000
@@ -57,7 +57,7 @@ class UnseenMessages:
         self._ids: frozenset[str | None] = frozenset()
         self._counts_losses = counts_losses
         self.next_counts: dict[str | None, int] = {}  # needs no lock, because each use is one atomic call
-        """By message id, the delivery count that shows that no other consumer has had the message."""
+        """By message, the delivery count that shows that no other consumer has had the message."""
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
         """Remember the kept messages that no handler had received when their connection was lost."""
@@ -73,21 +73,20 @@ class UnseenMessages:
 
     def take(self, arrival: Arrival) -> bool:
         """Forget the message, and return whether all its earlier deliveries ended unseen in this lane's buffer."""
-        return self.next_counts.pop(_counted_id(arrival), None) == arrival.delivery_count
+        return bool(self.next_counts) and self.next_counts.pop(_counted_id(arrival), None) == arrival.delivery_count
 
     def explains(self, arrival: Arrival) -> bool:
         """Return whether this is the second delivery of a remembered message, and the history has lost no data since."""
-        message_id = arrival.content.message_id
-        if self._history is None or message_id is None or message_id not in self._ids or arrival.delivery_count != 2:
+        if self._history is None or arrival.delivery_count != 2 or (key := _counted_id(arrival)) is None or key not in self._ids:
             return False
-        return is_usable_id(message_id) and self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
+        return self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
 
 
 def _counted_id(arrival: Arrival) -> str | None:
-    """Return the message's id if it is usable and the delivery count is exact."""
+    """Return a key from the message's id and body, if the id is usable and the delivery count is exact. Ids may be reused."""
     with suppress(MessageFormatError):
         if not arrival.count_derived and (message_id := arrival.content.message_id) and is_usable_id(message_id):
-            return message_id
+            return separate_id(message_id, readable_body_hash(arrival.content))
     return None
 
 
