@@ -20,8 +20,8 @@ from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import MAX_BATCH
-from jmsclient_jvm.receivers.pool import SessionPool
-from jmsclient_jvm.receivers.pump import Pump, Result
+from jmsclient_jvm.receivers.pool import SlotPool
+from jmsclient_jvm.receivers.pump import Pump, TaskResult
 from jmsclient_jvm.receivers.scheduler import Plan, SessionScheduler, Task
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.session_supply import SHARE_INTERVAL
@@ -33,7 +33,7 @@ class ConcurrentReceiver(SettlingReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._pool = SessionPool(context, self, self._ledger, self._lock, context.max_sessions)
+        self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
         self._scheduler = SessionScheduler(  # guarded by the lock
             self._ledger, self._closing_occasions, context.poll_milliseconds / 1000, keeps_order=spec.concurrency == 1
         )
@@ -42,7 +42,7 @@ class ConcurrentReceiver(SettlingReceiver):
         """Starts the operations that follow a request or a settlement while the receiver's executor is waiting in Java."""
         self._is_dispatch_queued = False
         self._opener = SerialExecutor(context, "opener")
-        self._failed_tasks: deque[Result] = deque()
+        self._failed_tasks: deque[TaskResult] = deque()
         """The tasks that never reached the pump, because their consumers could not be created."""
 
     def open(self) -> None:
@@ -154,7 +154,7 @@ class ConcurrentReceiver(SettlingReceiver):
         try:
             self._consumer_of(slot)
         except Exception as error:  # noqa: BLE001  # the error is handled as a failed receive
-            self._failed_tasks.append(Result(task, [], receive_error=error))
+            self._failed_tasks.append(TaskResult(task, [], receive_error=error))
             pump.wake()
         else:
             pump.attach(slot)
@@ -210,7 +210,7 @@ class ConcurrentReceiver(SettlingReceiver):
             self._pool.shrink()
         self._dispatch()
 
-    def _record(self, result: Result) -> list[Arrival]:
+    def _record(self, result: TaskResult) -> list[Arrival]:
         """Apply the result of a task, and return the messages to deliver."""
         task, scheduler, now = result.task, self._scheduler, time.monotonic()
         record, slot = task.record, task.record.session

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 S = TypeVar("S")
 
 
-class SessionState(IntEnum):
+class SlotState(IntEnum):
     """The state of one session."""
 
     FREE = auto()
@@ -26,7 +26,7 @@ class SessionState(IntEnum):
     CLOSED = auto()
 
 
-FREE, POLLING, HOLDING, FINISHING, CLOSED = SessionState
+FREE, POLLING, HOLDING, FINISHING, CLOSED = SlotState
 TRANSITIONS = {
     FREE: (POLLING, CLOSED),
     POLLING: (FREE, HOLDING, FINISHING, CLOSED),
@@ -145,7 +145,7 @@ class SessionLedger(Generic[S]):
         self.remove(record)
         return record
 
-    def _move(self, record: SessionRecord[S], state: SessionState, now: float = 0.0) -> None:
+    def _move(self, record: SessionRecord[S], state: SlotState, now: float = 0.0) -> None:
         assert state in TRANSITIONS[record.state], f"a {record.state.name} session cannot become {state.name}"
         if record.state is FREE:
             self.free.remove(record)

@@ -18,7 +18,7 @@ IDLE_TIMEOUT = 15.0
 """Seconds between checks for unused sessions. A session that was not used between two checks is closed."""
 
 
-class SessionPool:
+class SlotPool:
     """Adds sessions to a ledger that starts with one, and removes them again. `lock` guards the ledger and this object."""
 
     def __init__(

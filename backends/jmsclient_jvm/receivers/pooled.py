@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from jmsclient.transport.contract import ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
-from jmsclient_jvm.receivers.pool import SessionPool
+from jmsclient_jvm.receivers.pool import SlotPool
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 
 
@@ -17,7 +17,7 @@ class PooledReceiver(SettlingReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._pool = SessionPool(context, self, self._ledger, self._lock, context.max_sessions)
+        self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
 
     def dispose(self) -> None:
         super().dispose()

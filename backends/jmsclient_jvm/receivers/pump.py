@@ -24,7 +24,7 @@ _RESULT_HEADER = struct.Struct(">iii")
 _MAX_ID = 2**31
 
 
-class Result(NamedTuple):
+class TaskResult(NamedTuple):
     """The outcome of one task. After a failed commit, the session has not received."""
 
     task: Task[ConsumerSlot]
@@ -81,7 +81,7 @@ class Pump:
             numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit, task.limit
         self._java.submit(sources, numbers)
 
-    def collect(self, *, lingers: bool) -> Iterator[Result]:
+    def collect(self, *, lingers: bool) -> Iterator[TaskResult]:
         """Wait for a result or for `wake`, at most for the poll interval, and yield all results.
 
         With `lingers`, wait a moment longer for the results of the other tasks, so that fewer calls are needed.
@@ -92,14 +92,14 @@ class Pump:
             start += _RESULT_HEADER.size + length
             task, source = self._running.pop(task_id)
             if flags & _COMMIT_FAILED:
-                yield Result(task, [], commit_error=source.java.failure)
+                yield TaskResult(task, [], commit_error=source.java.failure)
                 continue
             error = source.java.failure if flags & _RECEIVE_FAILED else None
             try:
                 messages = source.decoder.decode(data[start - length : start]) if length else []
             except Exception as unreadable:  # noqa: BLE001  # the receiver handles it as a failed receive
                 messages, error = [], unreadable
-            yield Result(task, messages, bool(flags & _TIMED_OUT), receive_error=error)
+            yield TaskResult(task, messages, bool(flags & _TIMED_OUT), receive_error=error)
 
     def wake(self) -> None:
         """Make the current or the next `collect` return at once."""

@@ -26,7 +26,7 @@ from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.base import MAX_BATCH, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
-from jmsclient_jvm.receivers.pool import IDLE_TIMEOUT, SessionPool
+from jmsclient_jvm.receivers.pool import IDLE_TIMEOUT, SlotPool
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.slot import ConsumerSlot
 
@@ -44,7 +44,7 @@ class ReadAheadReceiver(SettlingReceiver):
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
         limit = context.max_sessions if self._source_outlives_consumers else 1
-        self._pool = SessionPool(context, self, self._ledger, self._lock, limit)
+        self._pool = SlotPool(context, self, self._ledger, self._lock, limit)
         self._may_prefetch = False
         self._prefetching: Record | None = None
         """The session on the second connection. It is closed instead of becoming free."""
