@@ -158,6 +158,7 @@ class JvmTransport(Transport):
             commit_takes_delivered=True,
             max_unsettled=context.max_sessions,
             prefetch_by_default=False,
+            pipelines_sends=False,
             assigns_message_ids=True,
             destination_properties=True,
         )

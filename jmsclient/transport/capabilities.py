@@ -85,6 +85,8 @@ class Capabilities:
     """The convention by which the provider's requesters recognize their replies. It is the default `rule` of `Delivery.reply`."""
     marks_replies: bool = False
     """The backend needs to know that a send is a reply, and reads that from the destination."""
+    pipelines_sends: bool = True
+    """The messages of one send share a round trip. If False, a concurrent trigger overlaps its sends to one destination."""
     refusal_ends_send: bool = True
     """Whether a send stops at the first refused message.
 

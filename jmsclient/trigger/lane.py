@@ -124,6 +124,8 @@ class Lane:
         spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role, resume=resume)
         if window is not None:
             spec = replace(spec, concurrency=window.concurrency, group_size=window.group_size if window.may_group else None)
+            if window.concurrency > 1 and not capabilities.pipelines_sends:
+                publisher.queue.overlap_batches()
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:

@@ -2,14 +2,17 @@
 messages.
 """
 
+import threading
 from dataclasses import replace
 
 import pytest
 
-from jmsclient import AcknowledgeMode, ConfigurationError, Message, Worker, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, Delivery, Message, Worker, connect
+from jmsclient.history.sql.sqlite.connection import SqliteConnection
+from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 Q = "queue:///orders"
 JMS = replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True, prefetch_by_default=False, max_unsettled=8)
@@ -78,3 +81,54 @@ def test_trigger_is_rejected_if_it_needs_more_unsettled_messages_than_the_provid
 def test_consumer_is_rejected_if_it_needs_more_unsettled_messages_than_the_provider_allows(backend):
     with connect(backend.url) as connection, pytest.raises(ConfigurationError, match="allows 8"):
         connection.create_session().create_consumer(Q, prefetch=9)
+
+
+@pytest.mark.parametrize(("settings", "overlaps"), [({}, True), ({"order_by": "uuid"}, False)], ids=["any order", "order_by"])
+def test_sends_overlap_only_if_calls_may_overtake_each_other(monkeypatch, settings, overlaps):
+    batches, gate, send = [], threading.Event(), SenderCache.send
+
+    def held_send(cache, destination, contents, deadline=None):
+        batches.append([content.body() for content in contents])
+        gate.wait(TIMEOUT)
+        send(cache, destination, contents, deadline)
+
+    monkeypatch.setattr(SenderCache, "send", held_send)
+    with ScriptedBackend(replace(JMS, pipelines_sends=False)) as backend:
+        worker = Worker(backend.url)
+
+        @worker.trigger(Q, concurrency=2, **settings)
+        def split(order: str, delivery: Delivery):
+            for part in "12":
+                delivery.send("out", order + part)
+
+        with worker:
+            for order in "ab":
+                backend.deliver(Q, Message(order, properties={"uuid": order}))
+                wait_until(lambda order=order: len(batches) > (order == "b" and overlaps))
+            assert batches == [["a1", "a2"], ["b1", "b2"]][: 1 + overlaps]
+            gate.set()
+            wait_until(lambda: len(backend.waiting("out")) == 4)
+        assert overlaps or [content.body() for content in backend.waiting("out")] == ["a1", "a2", "b1", "b2"]
+
+
+@pytest.mark.rule("IF-46")
+def test_trigger_receives_ahead_only_while_its_history_is_trusted(backend, tmp_path, monkeypatch):
+    worker, gate, is_cautious = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db"), threading.Semaphore(0), []
+    monkeypatch.setattr(SqliteConnection, "is_cautious", lambda *_: bool(is_cautious))
+
+    @worker.trigger("other", concurrency=2)
+    def book(message: Message):
+        gate.acquire(timeout=TIMEOUT)
+
+    def held():
+        return len(backend.unsettled("other")) + backend.demand("other")
+
+    with worker:
+        wait_until(lambda: held() == 2)
+        backend.deliver("other", [Message(str(number), properties={"uuid": str(number)}) for number in range(30)])
+        gate.release(4)
+        wait_until(lambda: held() > 2)
+        is_cautious.append(True)
+        gate.release(12)
+        wait_until(lambda: worker.triggers["other"].counters["completed"] == 16 and held() == 2)
+        gate.release(14)

@@ -131,6 +131,9 @@ class ArtemisProfile(_ActiveMqProfile):
         native_id = properties.get("NATIVE_MESSAGE_ID")
         return native_id if isinstance(native_id, str) and not native_id.startswith("ID:AMQP_UUID:") else None
 
+    def capabilities(self, detected: Capabilities) -> Capabilities:
+        return replace(detected, pipelines_sends=True)
+
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
 
@@ -167,7 +170,7 @@ class OpenWireProfile(_ActiveMqProfile):
         return bool(factory.getPrefetchPolicy().getQueuePrefetch())
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, shared_subscriptions=False, delayed_delivery=True, priorities=False)
+        return replace(detected, shared_subscriptions=False, delayed_delivery=True, priorities=False, pipelines_sends=True)
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         if milliseconds:

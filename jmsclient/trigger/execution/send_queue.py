@@ -97,14 +97,17 @@ class SendQueue:
         self._check = check
         self._send = send
         self._mode = mode
-        self.backlogs_per_destination = 1
-        """The number of batches that may be in flight to one destination. Above 1, a later call can overtake an earlier one."""
+        self._backlogs_per_destination = 1
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
         self._backlogs: dict[tuple[str, int], SendBacklog] = {}
         self._thread_count = 0
         self._timers: list[Wakeup] = []
         """The wakeups of the threads that wait for the time of a retry."""
         self._closed = False
+
+    def overlap_batches(self) -> None:
+        """Allow several batches in flight per destination, so that a later call can overtake an earlier one."""
+        self._backlogs_per_destination = MAX_THREADS - 1  # one thread stays available for the other destinations
 
     def submit(self, publications: Sequence[Publication], on_done: Callable[[Publication], None]) -> None:
         """Queue the outgoing messages of these handler calls (one `Publication` per call), in order.
@@ -269,13 +272,13 @@ class SendQueue:
             self._choose_backlog(publication.parts[0].destination).waiting.append(publication)
 
     def _backlogs_of(self, destination: Destination) -> list[SendBacklog]:
-        keys = ((destination.route, number) for number in range(self.backlogs_per_destination))
+        keys = ((destination.route, number) for number in range(self._backlogs_per_destination))
         return [self._backlogs[key] for key in keys if key in self._backlogs]
 
     def _choose_backlog(self, destination: Destination) -> SendBacklog:
         """Return the destination's backlog that will send next. While one has to retry, all calls wait in that one."""
         first_sending, unused_key = None, None
-        for number in range(self.backlogs_per_destination):
+        for number in range(self._backlogs_per_destination):
             backlog = self._backlogs.get(key := (destination.route, number))
             if backlog is None:
                 unused_key = unused_key or key

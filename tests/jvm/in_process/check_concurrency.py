@@ -29,7 +29,7 @@ def connection():
 
 
 def assert_each_message_runs_once(source, send, *, may_wait=True, **options):
-    """The first message is slow. With `may_wait`, the others may wait for it, as ActiveMQ Classic makes those of its consumer do."""
+    """The first message is slow. With `may_wait`, the others may wait for it, as they do on ActiveMQ Classic."""
     worker, done, gate = Worker(URL, history="memory:"), [], threading.Event()
 
     @worker.trigger(source, concurrency=4, **options)
