@@ -10,7 +10,7 @@ from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration, Wakeup, checked_timeo
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.jms.sending.outgoing import MessageIds, build_content, with_overrides
-from jmsclient.message import Message, PropertyValue
+from jmsclient.message import Message, MessageKind, PropertyValue
 from jmsclient.transport.contract import (
     ACCEPT,
     RELEASE,
@@ -136,6 +136,7 @@ class TestBroker:
         destination: str | Destination,
         body: object = None,
         *,
+        kind: MessageKind | None = None,
         properties: dict[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
@@ -152,6 +153,7 @@ class TestBroker:
         Args:
             destination: A queue name, a URI or a destination.
             body: A body or a `Message`.
+            kind: The JMS message type, such as `MessageKind.MAP`. By default it follows from the body.
             properties: Application properties.
             correlation_id: The id that links a reply to its request.
             reply_to: The destination for replies.
@@ -172,6 +174,8 @@ class TestBroker:
             MessageFormatError: No message can carry the body or a property.
         """
         target = parse_destination(destination)
+        if kind is not None:
+            body = Message(body, kind=kind)
         if isinstance(body, Message):
             body = with_overrides(body, properties, correlation_id, reply_to, type, content_type, content_encoding)
         else:
@@ -238,14 +242,16 @@ class TestBroker:
         Returns:
             The messages in delivery order, except those that consumers hold.
         """
-        sink = _CollectingSink(self._clock.wakeup())
-        receiver = self._require_session().open_receiver(
-            ReceiverSpec(destination=parse_destination(destination)), sink, self._deadline
-        )
+        sink, capabilities = _CollectingSink(self._clock.wakeup()), self.transport.capabilities
+        # Browse with a Java client, because its drain misses messages and its releases count as deliveries.
+        browses = capabilities.browse and capabilities.commit_takes_delivered
+        spec = ReceiverSpec(destination=parse_destination(destination), kind="browse" if browses else "queue")
+        receiver = self._require_session().open_receiver(spec, sink, self._deadline)
         try:
             receiver.request(MAX_LISTED_MESSAGES)
             self._drain(receiver, sink)
-            receiver.settle(sink.arrivals, RELEASE)
+            if not browses:
+                receiver.settle(sink.arrivals, RELEASE)
         finally:
             receiver.close(self._deadline)
         return [Message.received(arrival.content, delivery_count=arrival.delivery_count) for arrival in sink.arrivals]
