@@ -94,6 +94,10 @@ class ClaimBatcher:
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
             message = build_message(content, delivery_count, _refuse_acknowledge, arrival, keeps_origin)
+            if content.is_incomplete:
+                item = WorkItem(arrival, message, None, None, new_token())
+                self._policy_runner.begin(item, self._duplicate_policy.failure_policy.incomplete(item))
+                continue
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:

@@ -106,6 +106,17 @@ class FailurePolicy:
         self._emit("no_key", item, logging.ERROR, f"has no key and is dead-lettered: {describe_error(error)}", error=error)
         return (yield from self._disposal.dead_letter(item, "no_key", error))
 
+    def incomplete(self, item: WorkItem) -> PolicySteps:
+        """Dead-letter a part of a longer message. `on_error` does not apply, because no handler has seen it."""
+        error = None
+        try:
+            item.arrival.content.body()
+        except MessageFormatError as unreadable:
+            error = unreadable
+        self._counters.failed += 1
+        self._emit("incomplete", item, logging.ERROR, f"is incomplete and is dead-lettered: {error}", error=error)
+        return (yield from self._disposal.dead_letter(item, "incomplete", error))
+
     def key_not_computed(self, item: WorkItem) -> PolicySteps:
         """Dead-letter a message that is so far past `max_deliveries` that computing its keys may be crashing the worker.
 
