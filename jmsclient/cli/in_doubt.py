@@ -33,6 +33,7 @@ from jmsclient.history.entries import Decide
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
 from jmsclient.transport.redaction import redact
+from jmsclient.trigger.policies.in_doubt_text import MAY_HAVE_UNSENT_MESSAGES, UNSENT_MESSAGES_WARNING
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again, outgoing_of
 from jmsclient.worker.trigger_names import default_trigger_name
 
@@ -128,6 +129,8 @@ def show_parked(
         print_json_lines([details | {"outgoing": outgoing} if outgoing else details])
         return
     print_fields(details)
+    if parked.reason in MAY_HAVE_UNSENT_MESSAGES and not outgoing:
+        echo("", f"Before you decide: {UNSENT_MESSAGES_WARNING}.")
     for number, fields in enumerate(outgoing, 1):
         echo("", f"unconfirmed outgoing message {number} of {len(outgoing)}")
         print_fields(fields)
@@ -136,8 +139,8 @@ def show_parked(
 @in_doubt.command("decide")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--all", "everything", is_flag=True, help="All undecided messages that match the filters, after a preview.")
-@click.option("--new", is_flag=True, help="The message was not processed: run the handler.")
-@click.option("--duplicate", is_flag=True, help="The message was processed: mark it as completed.")
+@click.option("--new", is_flag=True, help="The message was not processed: run the handler, which repeats any work that was done.")
+@click.option("--duplicate", is_flag=True, help="The message was processed: mark it as completed. Nothing is sent for it.")
 @click.option("--send-again", "send", is_flag=True, help="Send its unconfirmed outgoing messages; do not run the handler.")
 @click.option("--by", metavar="WHO", help="Name to record with the decision.  [default: the current user]")
 @click.option("--dry-run", is_flag=True, help="Show the preview, and decide nothing.")
@@ -194,6 +197,8 @@ def decide_parked(
             return 0
         if everything or dry_run:
             _print_preview(selection, decision)
+        if duplicate and any(reason in MAY_HAVE_UNSENT_MESSAGES for _, reason in selection.groups):
+            echo(f"warning: {UNSENT_MESSAGES_WARNING}", err=True)
         if dry_run:
             return 0
         if everything and not yes:

@@ -299,7 +299,7 @@ class WorkerRun:
 
     def _connect(self) -> Transport:
         options = self._config.options
-        urls = self._urls = self._config.broker_urls(options.client_id)
+        urls = self._urls = self._config.broker_urls(self._config.client_id)
         self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
         if self.stopping:  # the stop was requested before the connector existed
             raise StoppedEarly

@@ -42,7 +42,9 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
     # The worker logs the line before it parks the message. Stopping the worker ensures that parking has finished.
     worker.signal(signal.SIGTERM)
     assert worker.wait_for_exit() == 0
-    assert bodies[-1] in jmsclient(*shlex.split(command)).stdout
+    shown = jmsclient(*shlex.split(command)).stdout
+    assert bodies[-1] in shown
+    assert ("--duplicate does not send them" in shown) == (reason == "abandoned")
     assert jmsclient(*shlex.split(command.replace(old, new, 1))).returncode == 0
     jmsclient.start("run", "app:worker").wait_for(f"booked {bodies[-1]}")
 

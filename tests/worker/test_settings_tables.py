@@ -4,11 +4,24 @@ import json
 import os
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, Queue, Retry, Session, TransientError, TriggerOptions, Worker, connect
+from jmsclient import (
+    ConfigurationError,
+    Delivery,
+    Message,
+    Queue,
+    Retry,
+    Session,
+    Status,
+    TransientError,
+    TriggerOptions,
+    Worker,
+    connect,
+)
 from jmsclient.cli.main import main
 from jmsclient.testing import Jms
 
@@ -204,3 +217,68 @@ def test_dead_letter_commands_use_the_physical_name(configure, capsys):
     assert main(["dead-letters", "retry", "--queue", "bad", "--from", "q", "--to", "other"]) == 0
     assert main(["browse", "OTHER.1"]) == 0
     assert "hello" in capsys.readouterr().out
+
+
+PRICES_APP = "from jmsclient import Worker\nworker = Worker()\n@worker.trigger('prices')\ndef f(body: str): ..."
+
+
+@pytest.mark.parametrize(
+    ("trigger", "reason"),
+    [
+        ("lease = 9", 'add non_persistent="read_ahead"'),
+        ("transacted = true", "transacted"),
+        ("non_persistent = 'read_ahead'", None),
+    ],
+)
+def test_config_shows_why_the_read_ahead_flag_has_no_effect(configure, capsys, trigger, reason):
+    configure(f"history = 'memory:'\ndestinations.prices.readAheadAllowed = true\ntriggers.prices.{trigger}")
+    Path("prices_app.py").write_text(PRICES_APP)
+    main(["config", "prices_app:worker", "--format", "json"])
+    rows = [row for row in map(json.loads, capsys.readouterr().out.splitlines()) if row["setting"] == "read ahead"]
+    assert [(row["value"], reason in row["from"]) for row in rows] == ([("INHIBITED", True)] if reason else [])
+    main(["config"])
+    assert ("has no effect" in capsys.readouterr().err) == bool(reason)
+
+
+def was_booked(request):
+    return Status.NEW
+
+
+def test_resolver_is_imported_by_name(configure, monkeypatch):
+    monkeypatch.setitem(sys.modules, "resolvers", SimpleNamespace(was_booked=was_booked))
+    configure("history = 'memory:'\ntriggers.q.resolver = 'resolvers:was_booked'")
+    with worker_on("q") as worker:
+        assert worker.triggers["queue:///q"].declaration.resolver is was_booked
+
+
+@pytest.mark.parametrize(
+    ("name", "error"), [("f", "MODULE:FUNCTION"), ("os:nothing", "cannot be imported"), ("os:sep", "not a function")]
+)
+def test_bad_resolver_name_is_refused(configure, name, error):
+    configure(f"triggers.q.resolver = '{name}'")
+    with pytest.raises(ConfigurationError, match=f"triggers.q.resolver in jmsclient.toml: .*{error}"):
+        worker_on("q").start()
+
+
+ADOPTION = "client_id = 'billing-1'\n[triggers.'topic:///prices']\nsubscription = 'billing'\nadopt = 'unshared'\nselector = 'a = 1'"
+
+
+def test_client_id_setting_adopts_a_subscription(configure):
+    configure(ADOPTION)
+    with connect() as connection, worker_on("topic:///prices"):
+        assert [(each.name, each.client_id) for each in connection.administration.subscriptions()] == [("billing", "billing-1")]
+
+
+def test_client_id_setting_applies_in_a_test(configure):
+    configure(ADOPTION)
+    with Jms() as jms:
+        jms.run(worker_on("topic:///prices"))
+        jms.send("topic:///prices", "450", properties={"a": 1})
+        assert jms.dead_letters == []
+
+
+def test_config_warns_before_a_java_client_adopts_a_subscription(configure, capsys):
+    configure(ADOPTION, URL="artemis://127.0.0.1")
+    Path("adopting_app.py").write_text(PRICES_APP.replace("'prices'", "'topic:///prices'"))
+    main(["config", "adopting_app:worker"])
+    assert "the selector 'a = 1'" in capsys.readouterr().err
