@@ -21,6 +21,14 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 AUDIT = Path(__file__).with_name("audit.js").read_text(encoding="utf-8")
+COUNT_LINES = """(element, text) => {
+    const original = element.firstChild.data, range = document.createRange();
+    element.firstChild.data = text;
+    range.selectNodeContents(element);
+    const lines = range.getClientRects().length;
+    element.firstChild.data = original;
+    return lines;
+}"""
 
 
 def press(within: Any, name: str) -> None:
@@ -56,6 +64,10 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     wait_for_text(page.locator(".state"), "Completed")
     for message_id in ("doubt-2", "doubt-3"):
         page.get_by_label(f"Select {message_id}").check()
+    size, count = page.viewport_size, page.locator(".bar span").first
+    page.set_viewport_size({**size, "width": 1100})
+    assert count.evaluate(COUNT_LINES, "5,000 selected") == 1
+    page.set_viewport_size(size)
     press(page.get_by_role("group"), "Mark as done")
     confirm(page, "Mark as done")
     wait_for_text(row(page, "doubt-3"), "marked done")
