@@ -10,7 +10,7 @@ var Scorer = {
   partialTerm: 2,
 
   score([page, title, , , score]) {
-    if (page.startsWith("decisions/")) return score - 20;
+    if (page.startsWith("contributing/")) return score - 20;
     if (!/^(howto|migrating|examples)\//.test(page)) return score;
     const stemmer = new Stemmer();
     const stems = (text) => splitQuery(text.toLowerCase()).map((word) => stemmer.stemWord(word));

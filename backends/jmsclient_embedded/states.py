@@ -3,7 +3,7 @@
 A message is in one state on one queue. The statistics count a state as current or as pending, never as both. Only a `VISIBLE`
 message can be dispatched, and only a `RECEIVE` message has an owner. The messages of a send that waits for quota have no state yet.
 
-See docs/reference/in-flight.md for transitions T1 to T17, and "Outcomes" in docs/rules/settlement.md.
+See docs/reference/in-flight.md for transitions T1 to T17, and "Outcomes" in docs/contributing/rules/settlement.md.
 """
 
 from __future__ import annotations

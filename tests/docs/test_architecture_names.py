@@ -12,8 +12,9 @@ import pytest
 from tests.support.docs import ROOT
 from tests.support.source import source_texts, source_trees
 
-PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
-ALL_PAGES = PAGE + "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("internals.md", "writing-a-backend.md"))
+BOOK = ROOT / "docs" / "contributing"
+PAGE = (BOOK / "architecture.md").read_text(encoding="utf-8")
+ALL_PAGES = PAGE + "".join((BOOK / name).read_text(encoding="utf-8") for name in ("internals.md", "writing-a-backend.md"))
 MESSAGE_PATH = PAGE[PAGE.index("## The path of a message") : PAGE.index("## Packages")]
 QUOTED = re.findall(r"`([^`\n]+)`", re.sub(r"```.*?```", "", ALL_PAGES, flags=re.DOTALL))
 

@@ -17,7 +17,7 @@ SEARCHED_FOR = (
 
 
 def test_common_search_terms_appear_in_page_titles() -> None:
-    pages = [*DOCS.glob("howto/*.md"), *DOCS.glob("migrating/*.md")]
+    pages = [*DOCS.glob("howto/**/*.md"), *DOCS.glob("migrating/*.md")]
     titles = " ".join(page.read_text(encoding="utf-8").partition("\n")[0] for page in pages).lower()
     assert [word for word in SEARCHED_FOR.split(", ") if word not in titles] == []
 
@@ -34,7 +34,7 @@ def test_link_targets_exist() -> None:
 
 
 def test_paths_in_decision_records_exist() -> None:
-    text = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("decisions/*.md"))
+    text = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("contributing/decisions/*.md"))
     paths = re.findall(r"`(\w+/[\w/.]+)`", text)
     assert paths
     assert [path for path in paths if not (ROOT / path).exists() and not (ROOT / "jmsclient" / path).exists()] == []

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.docs import ROOT
 
 NUMBER = r"(?:RA|TR|IF|DO|OP)-\d+"
-RULES = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "rules").glob("*.md")))
+RULES = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "contributing" / "rules").glob("*.md")))
 NUMBERS = re.findall(rf"^## ({NUMBER}) ", RULES, re.MULTILINE)
 SUB_RULES = re.findall(rf"^\*\*({NUMBER}\.\d+)\*\*", RULES, re.MULTILINE)
 WITHDRAWN = {"IF": {38}}

@@ -1,7 +1,7 @@
 """Defines the settings of the semantics tests, and selects the combinations to run. Read this file first.
 
 A case has one value of each enum below. `scenario.py` runs the same scenario for every case: five messages are sent, an application
-receives them in turn, and an event happens at the third. `model.py` computes the expected result from docs/rules/. `application.py`
+receives them in turn, and an event happens at the third. `model.py` computes the expected result from the rules. `application.py`
 performs the same steps through the public API, on a provider from `providers.py` and with an adapter from `api_adapters.py`.
 """
 

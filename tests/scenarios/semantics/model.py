@@ -1,4 +1,4 @@
-"""A reference model of the deliveries from one destination to one application, by docs/rules/ and Jakarta Messaging 3.1.
+"""A reference model of the deliveries from one destination to one application, by the numbered rules and Jakarta Messaging 3.1.
 
 The model has the same operations as `application.py`. `possible` returns the deliveries that are allowed now, and `deliver` records
 the delivery that happened. The other operations change what comes next. The model uses no threads and no library code.

@@ -1,4 +1,4 @@
-"""Runs real workers with injected faults in simulated time. See docs/simulation.md.
+"""Runs real workers with injected faults in simulated time. See docs/contributing/simulation.md.
 
 The simulation checks TR-34 to TR-39, TR-43, TR-45, TR-49, TR-53, TR-61, TR-70 and IF-18. Each test starts a process, because a
 simulation permanently replaces the library's threads and clocks.
