@@ -148,13 +148,18 @@ class Lane:
         if decision.used:
             intake.set_window(options.read_ahead_messages, take_on_arrival=True)
         context = TriggerContext.create(
-            declaration, clock, counters, worker=worker, rate_limiter=lane_group.rate_limiter, stuck_calls=lane_group.stuck_calls
+            declaration,
+            clock,
+            counters,
+            intake,
+            worker=worker,
+            rate_limiter=lane_group.rate_limiter,
+            stuck_calls=lane_group.stuck_calls,
         )
         source = MessageSource(
             transport=transport,
             session=self._session,
             transaction=self._transaction,
-            intake=intake,
             unseen=unseen,
             error_destination=receiver.error_destination,
             idle_timeout=options.idle_timeout,
@@ -182,6 +187,8 @@ class Lane:
             self._stream.start()
         if group.begins_suspended_by is None and not group.begins_exhausted:
             self._intake.start()
+        else:
+            self.pipeline.post(self._intake.start)  # runs after the suspension has paused fetching
 
     def discard(self) -> None:
         """Close a lane that was not started."""

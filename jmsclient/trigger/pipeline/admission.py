@@ -18,6 +18,7 @@ from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.pipeline.throttle import Throttle
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -51,7 +52,8 @@ class AdmissionControl:
         self._is_serial, self._concurrency = declaration.serial, declaration.concurrency
         self._batch, self._capacity = declaration.batch, declaration.capacity
         self._in_flight = in_flight
-        self._intake = in_flight.intake
+        self._intake = context.intake
+        self._demand = context.demand
         self._claim_batcher = claim_batcher
         self._ready = ready
         self._executor = executor
@@ -100,7 +102,9 @@ class AdmissionControl:
         if self._in_flight.stopping:
             arrivals = self._shutdown.filter_taken(arrivals)
         if self.one_per_commit and arrivals:
-            self._flow_control.pause_fetching()
+            self._demand.pause(Pause.TRANSACTION)
+            if self._intake.buffer.granted:
+                self._flow_control.drain()
         if throttle is not None and arrivals:
             throttle.on_taken(now)
         self._claim_batcher.submit(arrivals)
@@ -111,8 +115,12 @@ class AdmissionControl:
 
     def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
         """Take decided messages, and return the number of slots that remain free."""
-        if self.one_per_commit and not self._flow_control.pause_fetching():
-            return free_slots
+        if self.one_per_commit:
+            self._demand.pause(Pause.TRANSACTION)
+            if self._intake.buffer.granted:
+                self._flow_control.drain()
+            if self._intake.buffered:
+                return free_slots
         arrivals = self._decided.take(free_slots, may_run)
         self._claim_batcher.submit_parked(arrivals)
         if not self._owed:
@@ -135,9 +143,9 @@ class AdmissionControl:
         return buffered or self._intake.idle or self._may_take_decided()
 
     def fetch_between_commits(self) -> None:
-        """Resume fetching in an idle `one_per_commit` lane, unless a decided message goes first or the trigger is stopping."""
-        if (self._owed or not self._decided) and not self._shutdown.requested:
-            self._flow_control.resume_fetching()
+        """Resume fetching in an idle `one_per_commit` lane, unless a decided message goes first."""
+        if self._owed or not self._decided:
+            self._demand.resume(Pause.TRANSACTION)
 
     def free_slots(self) -> int:
         """Return how many more messages the handlers could take."""

@@ -9,7 +9,6 @@ from functools import partial
 
 from jmsclient.destination import Destination
 from jmsclient.jms.sending.sender_cache import SenderCache
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport, TransportSession
 from jmsclient.trigger.declaration.binding import bind_handler
@@ -50,13 +49,12 @@ MAX_DURATIONS = 500
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class MessageSource:
-    """The session and the buffer that a lane has opened for its pipeline."""
+    """The session and the receiver that a lane has opened for its pipeline."""
 
     transport: Transport
     """The broker connection. Its peer and capabilities are read on each use, because a failover may lead to another product."""
     session: TransportSession
     transaction: HandlerTransaction | None
-    intake: Intake
     unseen: UnseenMessages
     error_destination: Destination | None
     """The broker's own destination for failed messages."""
@@ -72,7 +70,7 @@ def build_pipeline(
     context: TriggerContext, source: MessageSource, publisher: Publisher, lane_group: LaneGroup, waker: Waker, *, is_first: bool
 ) -> Pipeline:
     """Return a pipeline that is not started. Only a trigger's first lane polls for decided messages and calls the monitor."""
-    declaration, transport, intake, transaction = context.declaration, source.transport, source.intake, source.transaction
+    declaration, transport, intake, transaction = context.declaration, source.transport, context.intake, source.transaction
     error_destination = declaration.error_destination or source.error_destination
     ready: list[WorkItem | ResolverCall] = []
     durations: deque[float] = deque(maxlen=MAX_DURATIONS)
@@ -85,7 +83,6 @@ def build_pipeline(
     dead_letters = DeadLetterSender(declaration.name, context.clock, publisher.dead_letter, waker.wake)
     in_flight = InFlight(
         context,
-        intake,
         source.unseen,
         duplicate_waiters=lane_group.duplicate_waiters,
         peer=lambda: transport.peer,
@@ -93,14 +90,14 @@ def build_pipeline(
         commit=None if transaction is None else transaction.commit_settlements,
         is_handler_running=lambda: executor.busy > 0,
     )
-    suspension = Suspension(context, in_flight, lane_group, capabilities)
+    suspension = Suspension(context, lane_group, capabilities)
     deferred = DeferredMessages(
         context, in_flight, waker.wake, capabilities().hold_limit, holds_whole_window=not capabilities().prefetch_by_default
     )
     decided = DecidedCopies(
         context, in_flight, polls=is_first, can_commit=lambda: transaction is None or not transaction.is_disconnected()
     )
-    flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout, source.session_window)
+    flow_control = FlowControl(context, capabilities, source.idle_timeout, source.session_window)
     leases = Leases(context, in_flight)
     history_status = HistoryStatus(declaration, in_flight)
 

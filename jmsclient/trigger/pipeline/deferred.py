@@ -19,6 +19,7 @@ from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import Key
 from jmsclient.trigger.state.work_item import WorkItem
@@ -47,7 +48,8 @@ class DeferredMessages:
         self._in_flight = in_flight
         self._clock = context.clock
         self._declaration = context.declaration
-        self._intake = in_flight.intake
+        self._intake = context.intake
+        self._demand = context.demand
         self._wake = wake
         window = context.declaration.window
         self._max_size = max(window, self._intake.buffer.window) if holds_whole_window else max(1, window // 2)
@@ -79,7 +81,7 @@ class DeferredMessages:
         """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""
         if self.has_room:
             return False
-        self._intake.stop()
+        self._demand.pause(Pause.DEFERRED)
         self._has_paused_fetching = True
         return True
 
@@ -128,13 +130,10 @@ class DeferredMessages:
         failed, self._failed = sorted(self._failed, key=lambda entry: entry[:2]), []
         return [item.arrival for _, _, item, _ in failed] + self._take_matching(lambda _: True)
 
-    def tick(self, now: float, *, release_all: bool, may_fetch: bool) -> None:
+    def tick(self, now: float, *, release_all: bool) -> None:
         """Release the failed messages that are due, and the messages that have been held too long.
 
-        Args:
-            now: The monotonic time.
-            release_all: Whether to release every message, because the trigger is paused.
-            may_fetch: Whether fetching may resume once a message is due.
+        With `release_all`, release every message, because the trigger is paused.
         """
         if len(self) and release_all:
             for arrival in self.take_all():
@@ -146,9 +145,9 @@ class DeferredMessages:
             _, _, item, outcome = heapq.heappop(self._failed)
             self._in_flight.release(item, outcome)
             any_due = True
-        if self._has_paused_fetching and may_fetch and any_due:
+        if self._has_paused_fetching and any_due:
             self._has_paused_fetching = False
-            self._intake.start()
+            self._demand.resume(Pause.DEFERRED)
 
     def deadlines(self, *, can_take: bool) -> list[float]:
         """Return the times at which messages become due.

@@ -22,12 +22,11 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 
 PACING_PERIOD = 1.0
 """The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
-DRAIN_TIMEOUT = 2.0
 DRAIN_RETRY_DELAY = 1.0
 """Seconds before a drain that timed out is repeated."""
 
@@ -83,7 +82,6 @@ class FlowControl:
     def __init__(
         self,
         context: TriggerContext,
-        in_flight: InFlight,
         capabilities: Callable[[], Capabilities],
         idle_timeout: float,
         session_window: SessionWindow | None = None,
@@ -92,7 +90,8 @@ class FlowControl:
         name = declaration.name
         self._in_order = declaration.serial or declaration.order_key is not None
         self._clock = context.clock
-        self._intake = intake = in_flight.intake
+        self._intake = intake = context.intake
+        self._demand = context.demand
         self._capabilities = capabilities
         self._idle_timeout = idle_timeout
         self._overdue = OverdueReleaser(
@@ -124,7 +123,7 @@ class FlowControl:
         if self._overdue.interval and now >= self._check_at and self._intake.buffered:
             self._release_overdue(now)
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
-            self._drain_again()
+            self.drain()
 
     def fit_window(self, history: HistoryStatus, waiting: Iterable[Arrival]) -> None:
         """Resize a `SessionWindow`. `waiting` are the messages that wait for a retry, a lease or their release."""
@@ -135,25 +134,13 @@ class FlowControl:
         if size != buffer.window:
             self._intake.resize(size)
         if received_ahead and not window.receives_ahead and buffer.granted:
-            self._drain_again()
-
-    def pause_fetching(self) -> bool:
-        """Stop fetching until `resume_fetching`. Return whether the buffer is empty."""
-        self._intake.demand_suspended = True
-        if self._intake.buffer.granted:
-            self._drain_again()
-        return not self._intake.buffered
-
-    def resume_fetching(self) -> None:
-        """Resume fetching after `pause_fetching`."""
-        self._intake.demand_suspended = False
-        self._intake.top_up()
+            self.drain()
 
     def _may_starve(self) -> bool:
         """Return whether the trigger is fetching but has no buffered message."""
-        return self._intake.running and not self._intake.buffered
+        return self._demand.is_active and not self._intake.buffered
 
-    def _drain_again(self) -> None:
+    def drain(self) -> None:
         """Drain the receiver, so that the buffer and the broker agree on the outstanding demand (IF-18).
 
         A drain that is confirmed too late cancels demand that the buffer still counts on. No message would arrive again until

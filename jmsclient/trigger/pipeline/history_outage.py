@@ -62,7 +62,7 @@ class HistoryOutage:
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._intake = in_flight.intake
+        self._intake = context.intake
         self._suspension = suspension
         self._status = status
         self._policy_runner = policy_runner
@@ -116,7 +116,7 @@ class HistoryOutage:
             if is_first:
                 self._suspension.begin(REASON, f"the history is unavailable ({error}); the trigger resumes automatically")
             elif unclaimed:
-                self._suspension.pause()
+                self._suspension.release_buffer()
         else:
             if is_first and self._suspension.lane_group.outages.begin(REASON, self):
                 self._emit(

@@ -38,7 +38,7 @@ class KeyOrder:
     ) -> None:
         self._context = context
         self._in_flight = in_flight
-        self._intake = in_flight.intake
+        self._intake = context.intake
         self._claim_batcher = claim_batcher
         self._deferred = deferred
         self._flow_control = flow_control

@@ -101,7 +101,7 @@ def _timers_of(parts: PipelineParts) -> tuple[Timer, ...]:
 
     def tick_deferred(now: float) -> None:
         release_all = admission.is_paused() and not parts.suspension.release_counts()
-        parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
+        parts.deferred.tick(now, release_all=release_all)
 
     def admission_deadlines() -> list[float]:
         # A message that is due but cannot be taken would make the loop spin.

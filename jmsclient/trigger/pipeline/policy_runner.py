@@ -68,7 +68,7 @@ class PolicyRunner:
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._intake = in_flight.intake
+        self._intake = context.intake
         self._deferred = deferred
         self._leases = leases
         self._dead_letters = dead_letters

@@ -29,6 +29,7 @@ from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.effects import PolicySteps, Redeliver, Wait
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -89,7 +90,8 @@ class Shutdown:
         self._in_flight = in_flight
         self._clock = context.clock
         self._declaration = context.declaration
-        self._intake = in_flight.intake
+        self._intake = context.intake
+        self._demand = context.demand
         self._executor = executor
         self._sends = sends
         self._claim_batcher = claim_batcher
@@ -131,6 +133,7 @@ class Shutdown:
             self._deadline = deadline
         self._has_default_grace = default_grace and (self._has_default_grace or not self.requested)
         self.requested = True
+        self._demand.pause(Pause.STOP)
 
     def wait_until_released(self) -> None:
         """Wait until all messages have been released to the broker."""
@@ -159,6 +162,7 @@ class Shutdown:
         in_flight = self._in_flight
         if not self.requested or in_flight.stopping:
             return
+        self._demand.pause(Pause.STOP)  # again, because `request` may have raced with a `resume` in the loop
         if not self._winds_down:
             self._finished_before = in_flight.finished
             if self._intake.release_counts(self._capabilities()):
@@ -170,7 +174,7 @@ class Shutdown:
             self._wind_down.end(deadline)
         in_flight.stopping = True
         self._policy_runner.interrupt()
-        self._released += len(self._deferred) + in_flight.demand.drain_and_release()
+        self._released += len(self._deferred) + self._demand.drain_and_release()
         self._intake.settle(self._deferred.take_all(), RELEASE)
         if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
             self._discarded += self._intake.discard_taken()

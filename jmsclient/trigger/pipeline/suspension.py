@@ -23,6 +23,7 @@ from jmsclient.events import emit
 from jmsclient.system.fork import call_contained
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 
@@ -33,13 +34,10 @@ RETRY_FAILURE = "retry_failure"
 class Suspension:
     """Tracks why one lane is suspended. The object is truthy while the lane is suspended."""
 
-    def __init__(
-        self, context: TriggerContext, in_flight: InFlight, lane_group: LaneGroup, capabilities: Callable[[], Capabilities]
-    ) -> None:
+    def __init__(self, context: TriggerContext, lane_group: LaneGroup, capabilities: Callable[[], Capabilities]) -> None:
         self._capabilities = capabilities
-        self._in_flight = in_flight
-        self._demand = in_flight.demand
-        self._intake = in_flight.intake
+        self._demand = context.demand
+        self._intake = context.intake
         self.lane_group = lane_group
         self._name = context.declaration.name
         self._reasons: list[str] = []
@@ -82,10 +80,11 @@ class Suspension:
             )
         # Add the reason after emitting the event, so that the event has been emitted by the time all lanes appear suspended.
         self._reasons.append(reason)
+        self._demand.pause(Pause.SUSPENSION)
         if reason == APPLICATION:
             self._demand.drain()
         else:
-            self.pause()
+            self.release_buffer()
 
     def retries_exhausted(self, reason: str) -> None:
         """Suspend this lane because retries are exhausted."""
@@ -99,15 +98,15 @@ class Suspension:
         self.lane_group.retries_exhausted(reason)
         self.retries_exhausted(reason)
 
-    def pause(self) -> None:
-        """Stop fetching, and release the buffer to other workers unless the broker would count that as a delivery."""
+    def release_buffer(self) -> None:
+        """Drain the suspended lane, and release its buffer to other workers unless the broker would count that as a delivery."""
         if self.release_counts():
             self._demand.drain()
         else:
             self._demand.drain_and_release()
 
     def end(self, reason: str, text: str, *, actor: str) -> None:
-        """Remove a reason for the suspension. Resume fetching if it was the last one."""
+        """Remove a reason for the suspension, which ends with the last one."""
         if reason not in self._reasons:
             return
         self._reasons.remove(reason)
@@ -120,8 +119,8 @@ class Suspension:
                 reason=reason,
                 actor=actor,
             )
-        if not self._reasons and not self._in_flight.stopping:
-            self._intake.start()
+        if not self._reasons:
+            self._demand.resume(Pause.SUSPENSION)
 
     def release_counts(self) -> bool:
         """Return whether the broker counts a release as a delivery."""

@@ -24,6 +24,7 @@ class Throttle:
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         declaration = context.declaration
         self._in_flight = in_flight
+        self._intake = context.intake
         self._limiter = limiter = context.rate_limiter
         self._batch_wait = declaration.batch_wait
         self._full_batch_size = min(
@@ -47,7 +48,7 @@ class Throttle:
         """Return how many messages to take from the buffer, at most `free_slots`. Allow only full batches until `batch_wait` is
         over.
         """
-        buffered = self._in_flight.intake.buffered
+        buffered = self._intake.buffered
         if not self._batch_wait or self._in_flight.stopping:
             return free_slots
         if not 0 < buffered < min(self._full_batch_size, free_slots):

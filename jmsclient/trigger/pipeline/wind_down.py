@@ -44,7 +44,8 @@ class WindDown:
         self._clock = context.clock
         self._declaration = context.declaration
         self._in_flight = in_flight
-        self._intake = in_flight.intake
+        self._intake = context.intake
+        self._demand = context.demand
         self._deferred = deferred
         self._suspension = suspension
         self._durations = durations
@@ -52,12 +53,11 @@ class WindDown:
         self._released_before = 0
 
     def begin(self, requested_at: float, *, drains: bool) -> None:
-        """Stop fetching permanently. `drains` is whether the broker can confirm that no message is in transit."""
+        """Withdraw the outstanding demand. `drains` is whether the broker can confirm that no message is in transit."""
         self._started_at = requested_at
         self._released_before = self._intake.buffer.released
         outstanding_demand = self._intake.buffer.granted
-        self._intake.demand_suspended = True
-        self._in_flight.demand.withdraw()
+        self._demand.withdraw()
         if outstanding_demand and not drains:
             self._drained_at = self._clock.monotonic() + IN_TRANSIT_TIMEOUT
 

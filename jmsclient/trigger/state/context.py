@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from jmsclient.clock import Clock
+from jmsclient.prefetch.intake import Intake
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
+from jmsclient.trigger.state.demand import Demand
 from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommands
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
@@ -23,6 +25,8 @@ class TriggerContext:
     commands: HistoryCommands
     rate_limiter: RateLimiter | None
     stuck_calls: StuckCalls
+    intake: Intake
+    demand: Demand
 
     @classmethod
     def create(
@@ -30,6 +34,7 @@ class TriggerContext:
         declaration: Declaration,
         clock: Clock,
         counters: Counters,
+        intake: Intake,
         *,
         worker: str,
         rate_limiter: RateLimiter | None,
@@ -37,4 +42,5 @@ class TriggerContext:
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         history = None if declaration.history is None else HistoryClient(declaration.history, clock)
-        return cls(declaration, clock, counters, history, HistoryCommands(declaration, worker), rate_limiter, stuck_calls)
+        commands, demand = HistoryCommands(declaration, worker), Demand(declaration.name, clock, intake)
+        return cls(declaration, clock, counters, history, commands, rate_limiter, stuck_calls, intake, demand)

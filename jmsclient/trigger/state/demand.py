@@ -1,36 +1,72 @@
-"""Stops a lane's requests for messages, and waits for the messages that are still in transit.
+"""The one place where a lane's fetching pauses and resumes. `Pause` lists every reason.
 
-Requires the pipeline lock.
+Each part adds and removes only its own reason, and the lane fetches while no reason is left.
+
+Requires the pipeline lock, except for `pause(Pause.STOP)`. Any thread may call that, if the loop repeats it afterwards.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from enum import StrEnum, auto
 
+from jmsclient.clock import Clock
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.prefetch.intake import Intake
-from jmsclient.trigger.state.context import TriggerContext
 
 DRAIN_TIMEOUT = 2.0
 
 
-class Demand:
-    """Stops the fetching of messages into one buffer, until `Intake.start` is called. A failure is logged, not raised."""
+class Pause(StrEnum):
+    """A reason not to fetch."""
 
-    def __init__(self, context: TriggerContext, intake: Intake) -> None:
-        self._trigger = context.declaration.name
-        self._clock = context.clock
+    SUSPENSION = auto()
+    """`Suspension`: the application, exhausted retries or a history outage have suspended the trigger."""
+    DEFERRED = auto()
+    """`DeferredMessages`: no more messages can be deferred until one is due."""
+    ORDER = auto()
+    """`Settlements`: the broker is requeueing an ordered message and those behind it."""
+    TRANSACTION = auto()
+    """`AdmissionControl`: a transaction is open, and its commit would also consume a prefetched message."""
+    STOP = auto()
+    """`Shutdown`: a stop was requested. This reason is never removed."""
+
+
+class Demand:
+    """Pauses the fetching of messages into one buffer, and ends the outstanding demand. A failed drain is logged, not raised."""
+
+    def __init__(self, trigger: str, clock: Clock, intake: Intake) -> None:
+        self._trigger = trigger
+        self._clock = clock
         self._intake = intake
+        self._reasons: set[Pause] = set()
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the lane is fetching, or will be as soon as its transaction ends."""
+        return self._intake.running and self._reasons <= {Pause.TRANSACTION}
+
+    def pause(self, reason: Pause) -> None:
+        """Request no more messages until `resume(reason)`. Those already requested may still arrive. Idempotent."""
+        self._reasons.add(reason)
+        self._intake.demand_suspended = True
+
+    def resume(self, reason: Pause) -> None:
+        """Remove the reason, and request messages if no other is left. Idempotent."""
+        self._reasons.discard(reason)
+        if not self._reasons:
+            self._intake.demand_suspended = False
+            self._intake.top_up()
 
     def drain(self) -> None:
-        """Stop fetching, and drain the outstanding demand."""
+        """Drain the outstanding demand of a paused lane."""
         self._end(self._intake.drain)
 
     def withdraw(self) -> None:
-        """Stop fetching and withdraw the outstanding demand, also on a broker that cannot drain."""
+        """Withdraw the outstanding demand of a paused lane, also on a broker that cannot drain."""
         self._end(self._intake.end_demand)
 
     def drain_and_release(self) -> int:
@@ -42,7 +78,6 @@ class Demand:
         return self._intake.release_buffered()
 
     def _end(self, end_demand: Callable[[float], object]) -> None:
-        self._intake.stop()
         try:
             end_demand(self._clock.monotonic() + DRAIN_TIMEOUT)
         except JmsClientError as error:

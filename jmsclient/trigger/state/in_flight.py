@@ -21,11 +21,10 @@ from jmsclient.history.entries import Command, Entry, Reply
 from jmsclient.history.owner import is_dead
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.receiving.failure_tracker import FailureTracker
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Outcome, Peer, Receiver, Verb
 from jmsclient.trigger.state.call_record import RECORDED
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Demand
+from jmsclient.trigger.state.demand import DRAIN_TIMEOUT, Pause
 from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY, unclaimed_completion
 from jmsclient.trigger.state.lane_group import DuplicateWaiters
 from jmsclient.trigger.state.sentry import report_failure
@@ -96,7 +95,6 @@ class InFlight:
     def __init__(
         self,
         context: TriggerContext,
-        intake: Intake,
         unseen: UnseenMessages,
         *,
         duplicate_waiters: DuplicateWaiters,
@@ -109,7 +107,6 @@ class InFlight:
 
         Args:
             context: The lane's settings and services.
-            intake: The lane's buffer, through which messages are settled.
             unseen: The messages that no handler had seen when the connection was lost.
             duplicate_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
             peer: Returns the connected broker, for tracing.
@@ -118,10 +115,9 @@ class InFlight:
             is_handler_running: Delays `commit` while true, because it would also commit part of the handler's transaction (TR-37).
         """
         self._context = context
-        self.intake = intake
+        self._intake = context.intake
         declaration = context.declaration
         self.unseen = unseen
-        self.demand = Demand(context, intake)
         self.failures = FailureTracker()
         self.running: dict[int, WorkItem] = {}
         self.finished = 0
@@ -201,7 +197,7 @@ class InFlight:
         self.untrack(item)
         if self.duplicate_waiters.callbacks:
             self._notify_copies(item)
-        self.intake.settle([item.arrival], ACCEPT)
+        self._intake.settle([item.arrival], ACCEPT)
 
     def release(self, item: WorkItem, outcome: Outcome, *, after_release: Command | None = None) -> None:
         """Release the message to the broker with `outcome`.
@@ -269,7 +265,7 @@ class InFlight:
             needs_commit = self._commit is not None and any(not arrival.settled for arrival in accepted)
             if instruments.tracer is not None:
                 self._trace(accepted, ACCEPT)
-            self.intake.settle(accepted, ACCEPT)
+            self._intake.settle(accepted, ACCEPT)
             if needs_commit and self._commit is not None:
                 self._commit()
             to_report, self._accepted_to_report = self._accepted_to_report, []
@@ -281,7 +277,7 @@ class InFlight:
             with self._keeping_order(heads) if heads else nullcontext():
                 for arrival, outcome in settlements:
                     self._trace([arrival], outcome)
-                    self.intake.settle([arrival], outcome)
+                    self._intake.settle([arrival], outcome)
         if self._after_release:
             self._write_after_release()
 
@@ -292,10 +288,11 @@ class InFlight:
         Those later messages are released too, because they would otherwise run first. A serial trigger releases its whole buffer,
         and other triggers the messages with the same keys. Fetching resumes only after the broker has requeued them all.
         """
-        intake, clock, was_fetching = self.intake, self._context.clock, self.intake.running
+        intake, clock, demand = self._intake, self._context.clock, self._context.demand
         keys = {self.key_of(head) for head in heads}
         is_blocked = None if self._serial else lambda arrival: self.key_of(arrival) in keys
-        self.demand.withdraw()
+        demand.pause(Pause.ORDER)
+        demand.withdraw()
         yield
         with suppress(JmsClientError):  # a failure here loses only the order, not a message
             intake.release_buffered(is_blocked)
@@ -303,8 +300,8 @@ class InFlight:
             # Release again, because some brokers cannot confirm that no message is still in transit.
             if intake.release_buffered(is_blocked):
                 self.flush(clock.monotonic() + DRAIN_TIMEOUT)
-        if was_fetching:
-            intake.start()
+        demand.resume(Pause.ORDER)
+        if demand.is_active:
             intake.request_window()
 
     def accept_now(self, item: WorkItem) -> None:

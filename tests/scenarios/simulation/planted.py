@@ -241,7 +241,7 @@ PLANTED = {
     ),
     "late-drain-ends-all-demand": PlantedFault(
         "trigger.pipeline.flow_control:FlowControl._may_starve",
-        "self._intake.running",
+        "self._demand.is_active",
         "False",
         "nothing_is_stuck",
         {**SERIAL, **REDELIVERING, "faults": [stall_link], "points": ["drain"], "seconds": 3},

@@ -91,11 +91,10 @@ class PolicyDriver:
         self.declaration = Declaration(**settings)
         intake = Intake(window=10, clock=self.clock, on_arrival=lambda: None)
         self.context = TriggerContext.create(
-            self.declaration, self.clock, Counters(), worker="w", rate_limiter=None, stuck_calls=StuckCalls()
+            self.declaration, self.clock, Counters(), intake, worker="w", rate_limiter=None, stuck_calls=StuckCalls()
         )
         self.in_flight = InFlight(
             self.context,
-            intake,
             UnseenMessages(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
             duplicate_waiters=DuplicateWaiters(),
             peer=lambda: Peer(product="none", version="1"),
