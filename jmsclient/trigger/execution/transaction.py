@@ -255,6 +255,7 @@ class HandlerTransaction:
             raise
 
     def _accept_and_commit(self, items: Sequence[WorkItem]) -> None:
+        """Accept the messages here instead of in `Settlements`, because they belong to the commit on the handler's thread."""
         for item in items:
             if item.parked is None:  # a parked copy comes from the history, not from the broker
                 self.transport_session.enlist(item.arrival)

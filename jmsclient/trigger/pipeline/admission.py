@@ -20,6 +20,7 @@ from jmsclient.trigger.pipeline.throttle import Throttle
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 
@@ -36,6 +37,7 @@ class AdmissionControl:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
         *,
         claim_batcher: ClaimBatcher,
         ready: Sequence[WorkItem | ResolverCall],
@@ -52,6 +54,8 @@ class AdmissionControl:
         self._is_serial, self._concurrency = declaration.serial, declaration.concurrency
         self._batch, self._capacity = declaration.batch, declaration.capacity
         self._in_flight = in_flight
+        self._settlements = settlements
+        self._stop_flags = context.stop_flags
         self._intake = context.intake
         self._demand = context.demand
         self._claim_batcher = claim_batcher
@@ -68,11 +72,11 @@ class AdmissionControl:
         self._suspension = suspension
         self._shutdown = shutdown
         self.one_per_commit = one_per_commit
-        self.throttle = Throttle(context, in_flight) if declaration.rate_limit or declaration.batch_wait else None
+        self.throttle = Throttle(context) if declaration.rate_limit or declaration.batch_wait else None
         self._key_order: KeyOrder | None = None
         if declaration.order_key is not None:
             self._key_order = KeyOrder(
-                context, in_flight, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
+                context, in_flight, settlements, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
             )
 
     def take(self, now: float) -> None:
@@ -99,7 +103,7 @@ class AdmissionControl:
                 arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
             else:
                 arrivals += self._key_order.take(free_slots - len(arrivals), may_run)
-        if self._in_flight.stopping:
+        if self._stop_flags.stopping:
             arrivals = self._shutdown.filter_taken(arrivals)
         if self.one_per_commit and arrivals:
             self._demand.pause(Pause.TRANSACTION)
@@ -164,12 +168,12 @@ class AdmissionControl:
 
         That is the case during a suspension that blocks the buffer or, if the trigger is stopping, after the grace period.
         """
-        return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.blocks_buffer
+        return self._shutdown.grace_is_over if self._stop_flags.stopping else self._suspension.blocks_buffer
 
     def _may_take_decided(self) -> bool:
         if not self._decided or self._shutdown.requested or (self.one_per_commit and self._intake.buffer.checked_out):
             return False
-        if self._in_flight.is_releasing(self._decided):  # later messages may have to wait for the released one
+        if self._settlements.is_releasing(self._decided):  # later messages may have to wait for the released one
             return False
         return not (self._is_serial and any(arrival.receiver is self._decided for arrival in self._deferred.arrivals))
 
@@ -179,6 +183,6 @@ class AdmissionControl:
         A serial trigger waits for a message that it has deferred or is about to release (TR-62, TR-67). Any trigger waits while it
         resends the stored outgoing messages of a parked batch.
         """
-        if self._decided.sends_in_order and not self._in_flight.stopping:
+        if self._decided.sends_in_order and not self._stop_flags.stopping:
             return True
-        return self._is_serial and (bool(self._in_flight.released_heads) or len(self._deferred) > 0)
+        return self._is_serial and (bool(self._settlements.released_heads) or len(self._deferred) > 0)

@@ -38,9 +38,11 @@ from jmsclient.trigger.pipeline.suspension import MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.pipeline.wind_down import WindDown
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
+from jmsclient.trigger.state.completions import CompletionWriter
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight, UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 MAX_DURATIONS = 500
@@ -81,25 +83,31 @@ def build_pipeline(
     executor = _build_executor(context, source, publisher, waker)
     sends = PendingSends(declaration, publisher.queue, waker.wake)
     dead_letters = DeadLetterSender(declaration.name, context.clock, publisher.dead_letter, waker.wake)
-    in_flight = InFlight(
+    in_flight = InFlight(declaration, source.unseen, lane_group.duplicate_waiters)
+    settlements = Settlements(
         context,
-        source.unseen,
-        duplicate_waiters=lane_group.duplicate_waiters,
+        in_flight,
         peer=lambda: transport.peer,
         flush=source.session.flush,
         commit=None if transaction is None else transaction.commit_settlements,
         is_handler_running=lambda: executor.busy > 0,
     )
+    completions = CompletionWriter(context, settlements)
     suspension = Suspension(context, lane_group, capabilities)
     deferred = DeferredMessages(
-        context, in_flight, waker.wake, capabilities().hold_limit, holds_whole_window=not capabilities().prefetch_by_default
+        context,
+        in_flight,
+        settlements,
+        waker.wake,
+        capabilities().hold_limit,
+        holds_whole_window=not capabilities().prefetch_by_default,
     )
     decided = DecidedCopies(
         context, in_flight, polls=is_first, can_commit=lambda: transaction is None or not transaction.is_disconnected()
     )
     flow_control = FlowControl(context, capabilities, source.idle_timeout, source.session_window)
     leases = Leases(context, in_flight)
-    history_status = HistoryStatus(declaration, in_flight)
+    history_status = HistoryStatus(declaration, settlements)
 
     duplicate_policy = DuplicatePolicy(
         context,
@@ -114,6 +122,8 @@ def build_pipeline(
     policy_runner = PolicyRunner(
         context,
         in_flight,
+        settlements,
+        completions,
         deferred=deferred,
         leases=leases,
         dead_letters=dead_letters,
@@ -126,13 +136,16 @@ def build_pipeline(
     claim_batcher = ClaimBatcher(
         context,
         in_flight,
+        settlements,
         leases=leases,
         history_status=history_status,
         duplicate_policy=duplicate_policy,
         policy_runner=policy_runner,
         start=ready.extend,
     )
-    outage = HistoryOutage(context, in_flight, history_status, suspension, policy_runner, on_refused=claim_batcher.refused)
+    outage = HistoryOutage(
+        context, in_flight, settlements, completions, history_status, suspension, policy_runner, on_refused=claim_batcher.refused
+    )
     crash_guard = None
     if needs_crash_guard(declaration, capabilities(), intake):
         duplicate_policy.suspects = []
@@ -146,6 +159,7 @@ def build_pipeline(
     shutdown = Shutdown(
         context,
         in_flight,
+        settlements,
         executor=executor,
         sends=sends,
         claim_batcher=claim_batcher,
@@ -159,6 +173,7 @@ def build_pipeline(
     admission = AdmissionControl(
         context,
         in_flight,
+        settlements,
         claim_batcher=claim_batcher,
         ready=ready,
         executor=executor,
@@ -173,6 +188,7 @@ def build_pipeline(
     results = CallResults(
         context,
         in_flight,
+        completions,
         executor=executor,
         sends=sends,
         policy_runner=policy_runner,
@@ -193,6 +209,7 @@ def build_pipeline(
         results=results,
         sends=sends,
         in_flight=in_flight,
+        settlements=settlements,
         policy_runner=policy_runner,
         failure_policy=failure_policy,
         dead_letters=dead_letters,
@@ -202,7 +219,7 @@ def build_pipeline(
         flow_control=flow_control,
         crash_guard=crash_guard,
         suspension=suspension,
-        monitor=MonitorPoller(context, in_flight, suspension, waker.wakeup, recovered=lane_group.recovered, polls=is_first),
+        monitor=MonitorPoller(context, suspension, waker.wakeup, recovered=lane_group.recovered, polls=is_first),
         shutdown=shutdown,
         lane_group=lane_group,
         waker=waker,

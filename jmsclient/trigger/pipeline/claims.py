@@ -28,6 +28,7 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import WorkItem, body_hash, history_id, is_usable_id
 
 MAX_GROUP_SIZE = 64
@@ -41,6 +42,7 @@ class ClaimBatcher:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
         *,
         leases: Leases,
         history_status: HistoryStatus,
@@ -51,6 +53,8 @@ class ClaimBatcher:
         self.waiting: dict[str, WorkItem] = {}
         self._context = context
         self._in_flight = in_flight
+        self._settlements = settlements
+        self._log = context.log
         self._clock = context.clock
         self._counters = context.counters
         self._leases = leases
@@ -193,7 +197,7 @@ class ClaimBatcher:
                 return
         if in_flight.unseen.next_counts and item.arrival.delivery_count == 1:
             in_flight.unseen.take(item.arrival)  # the broker has not counted the loss, so a later count means that the message ran
-        if in_flight.has_debug_listeners or not 0 < item.arrival.delivery_count <= min(1, self._max_deliveries):
+        if self._log.has_debug_listeners or not 0 < item.arrival.delivery_count <= min(1, self._max_deliveries):
             self._policy_runner.begin(item, self._duplicate_policy.decide(item, None))
             return
         in_flight.running[id(item)] = item
@@ -245,10 +249,10 @@ class ClaimBatcher:
 
     def _on_reply(self, items: Sequence[WorkItem], reply: Reply) -> None:
         """Handle a claim reply that applies to all of these messages."""
-        in_flight, waiting = self._in_flight, self.waiting
-        if reply is KNOWN and not in_flight.has_info_listeners and items[0].parked is None:
+        waiting = self.waiting
+        if reply is KNOWN and not self._log.has_info_listeners and items[0].parked is None:
             items = self._accept_duplicates(items)
-        running = in_flight.running
+        running = self._in_flight.running
         for item in items:
             # Add the message to `running` before removing it from `waiting`, because another lane may search both at any time
             # (`DuplicateWaiters.has_run_ended`).
@@ -258,7 +262,7 @@ class ClaimBatcher:
             reply.done
             and reply.entry is None
             and items[0].arrival.delivery_count <= self._max_deliveries
-            and not in_flight.has_debug_listeners
+            and not self._log.has_debug_listeners
         ):
             self._leases.begin_all(items, reply)
             self._counters.new += len(items)
@@ -280,7 +284,7 @@ class ClaimBatcher:
         for item in duplicates:
             del self.waiting[item.token]
         self._counters.duplicate += len(duplicates)
-        self._in_flight.accept_all(duplicates)
+        self._settlements.accept_all(duplicates)
         return requeued
 
     def _report_no_id(self) -> None:

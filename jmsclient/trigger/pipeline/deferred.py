@@ -22,6 +22,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import Key
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -39,6 +40,7 @@ class DeferredMessages:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
         wake: Callable[[], None],
         hold_limit: float | None = None,
         *,
@@ -46,6 +48,7 @@ class DeferredMessages:
     ) -> None:
         """Create an empty collection. `wake` wakes the pipeline."""
         self._in_flight = in_flight
+        self._settlements = settlements
         self._clock = context.clock
         self._declaration = context.declaration
         self._intake = context.intake
@@ -93,7 +96,7 @@ class DeferredMessages:
     def add_failed(self, item: WorkItem, outcome: Outcome, wait: float) -> None:
         """Release a failed message with `outcome` after `wait` seconds, or at once if too many messages are deferred."""
         if self._pause_if_full():
-            self._in_flight.release(item, outcome)
+            self._settlements.release(item, outcome)
             return
         self._report_blocking(item, wait, "failed and will be redelivered")
         self._in_flight.untrack(item)
@@ -102,14 +105,14 @@ class DeferredMessages:
 
     def add(self, item: WorkItem, delay: float) -> None:
         """Check the message again after `delay` seconds. Release it at once if too many messages are deferred."""
-        in_flight, arrival = self._in_flight, item.arrival
+        arrival = item.arrival
         if self._pause_if_full():
-            in_flight.queue_settlement(arrival, RELEASE, head=True)
+            self._settlements.queue_settlement(arrival, RELEASE, head=True)
             return
         owner = None if item.entry is None else item.entry.owner
         self._report_blocking(item, delay, f"is running in {owner or 'another worker'} and will be checked again")
         key = (item.id, item.source)
-        in_flight.duplicate_waiters.add(key, self._on_original_ended)
+        self._in_flight.duplicate_waiters.add(key, self._on_original_ended)
         if self._has_just_ended(item):
             delay = 0.0
         heapq.heappush(self._duplicates, (self._clock.monotonic() + delay, next(self._sequence), arrival, key))
@@ -137,13 +140,13 @@ class DeferredMessages:
         """
         if len(self) and release_all:
             for arrival in self.take_all():
-                self._in_flight.queue_settlement(arrival, RELEASE)
+                self._settlements.queue_settlement(arrival, RELEASE)
         elif self._duplicates and self._max_hold < math.inf and self._next_release_time() <= now:
             self._release(now)
         any_due = not len(self) or bool(self._duplicates and (self._ended_keys or self._duplicates[0][0] <= now))
         while self._failed and self._failed[0][0] <= now:
             _, _, item, outcome = heapq.heappop(self._failed)
-            self._in_flight.release(item, outcome)
+            self._settlements.release(item, outcome)
             any_due = True
         if self._has_paused_fetching and any_due:
             self._has_paused_fetching = False
@@ -234,10 +237,10 @@ class DeferredMessages:
         return arrival.locked_until - (limit / 2 if limit else self._max_hold)
 
     def _release(self, now: float) -> None:
-        in_flight, name = self._in_flight, self._declaration.name
+        name = self._declaration.name
         overdue = self._take_matching(lambda arrival: self._release_at(arrival) <= now)
         for arrival in overdue:
-            in_flight.queue_settlement(arrival, RELEASE, head=True)
+            self._settlements.queue_settlement(arrival, RELEASE, head=True)
         text = (
             f"trigger {display_name(name)!r}: released {len(overdue)} waiting messages after half of the broker's time limit for "
             "unacknowledged messages"

@@ -25,9 +25,11 @@ from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.suspension import Suspension
 from jmsclient.trigger.state.call_record import SUCCEEDED, UNCONFIRMED
+from jmsclient.trigger.state.completions import CompletionWriter
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.history_client import OnRefused
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 
 FIRST_PROBE_DELAY = 1.0
 MAX_PROBE_DELAY = 30.0
@@ -51,6 +53,8 @@ class HistoryOutage:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
+        completions: CompletionWriter,
         status: HistoryStatus,
         suspension: Suspension,
         policy_runner: PolicyRunner,
@@ -59,6 +63,9 @@ class HistoryOutage:
     ) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._settlements = settlements
+        self._completions = completions
+        self._log = context.log
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
@@ -99,7 +106,6 @@ class HistoryOutage:
             self._on_recovery()
 
     def _on_failure(self, error: HistoryUnavailableError) -> None:
-        in_flight = self._in_flight
         self._counters.store_errors += 1
         is_first = self._status.probe_at is None
         self._record_cause(error, is_first)
@@ -111,7 +117,7 @@ class HistoryOutage:
         if self._policy == "suspend":
             self._probe_delay = min(MAX_SUSPENDED_PROBE_DELAY, self._probe_delay)
             for item in unclaimed:
-                in_flight.untrack(item)
+                self._in_flight.untrack(item)
             self._intake.put_back([item.arrival for item in unclaimed])
             if is_first:
                 self._suspension.begin(REASON, f"the history is unavailable ({error}); the trigger resumes automatically")
@@ -148,22 +154,22 @@ class HistoryOutage:
 
         Parked messages and messages with unconfirmed sends keep waiting, because only the history can store them.
         """
-        in_flight, history = self._in_flight, self._context.history
+        history = self._context.history
         assert history is not None
-        for item in list(in_flight.running.values()):
+        for item in list(self._in_flight.running.values()):
             if not item.claimed or item.renew_at is not None or item.parked is not None or item.call.state is UNCONFIRMED:
                 continue
             if self._write_deadlines.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
                 continue
             if item.call.state is SUCCEEDED:
                 text = "ran and is acknowledged; its completion is recorded when the history is available again"
-                in_flight.emit("completed_not_recorded", item, logging.WARNING, text)
+                self._log.emit("completed_not_recorded", item, logging.WARNING, text)
                 item.claimed, item.unrecorded = False, True
-                in_flight.complete(item, item.outcome)
+                self._completions.complete(item, item.outcome)
             else:
                 text = "has an outcome that could not be recorded in the history; it is released to the broker"
-                in_flight.emit("completed_not_recorded", item, logging.ERROR, text)
-                in_flight.release(item, RETRY)
+                self._log.emit("completed_not_recorded", item, logging.ERROR, text)
+                self._settlements.release(item, RETRY)
 
     def close(self) -> None:
         """Report the results that are lost because the pipeline ends during an outage."""
@@ -175,7 +181,7 @@ class HistoryOutage:
                 text = "ran, but the trigger stopped before the history could record that; another delivery will be In Doubt"
                 if unsent := sum(not message.confirmed for message in item.call.outgoing_of(item.token)):
                     text += f", and its {unsent} unconfirmed outgoing messages are dropped: run it again to send them"
-                self._in_flight.emit("completed_not_recorded", item, logging.ERROR, text)
+                self._log.emit("completed_not_recorded", item, logging.ERROR, text)
 
     def _on_recovery(self) -> None:
         self._status.probe_at, self._refuses_writes = None, False

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from jmsclient.transport.contract import RELEASE
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import WorkItem
 
 
 class HistoryStatus:
     """Tracks whether the history is available to one lane."""
 
-    def __init__(self, declaration: Declaration, in_flight: InFlight) -> None:
+    def __init__(self, declaration: Declaration, settlements: Settlements) -> None:
         self._suspends = declaration.history_unavailable == "suspend"
-        self._in_flight = in_flight
+        self._settlements = settlements
         self._unclaimed: list[WorkItem] = []
         self.probe_at: float | None = None
         """When to probe the history next, or None while it is available."""
@@ -34,7 +34,7 @@ class HistoryStatus:
         Release a parked message instead, because the history still stores it.
         """
         if item.parked is not None:
-            self._in_flight.release(item, RELEASE)
+            self._settlements.release(item, RELEASE)
         else:
             self._unclaimed.append(item)
 

@@ -20,6 +20,7 @@ from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.state.call_record import SUCCEEDED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 
 MayRun = Callable[[Arrival], bool]
 
@@ -31,6 +32,7 @@ class KeyOrder:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
         *,
         claim_batcher: ClaimBatcher,
         deferred: DeferredMessages,
@@ -38,6 +40,7 @@ class KeyOrder:
     ) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._settlements = settlements
         self._intake = context.intake
         self._claim_batcher = claim_batcher
         self._deferred = deferred
@@ -53,7 +56,7 @@ class KeyOrder:
         items = (*self._claim_batcher.waiting.values(), *in_flight.running.values())
         arrivals = [item.arrival for item in items if item.call.state is not SUCCEEDED]
         arrivals += self._deferred.arrivals
-        arrivals += in_flight.released_heads
+        arrivals += self._settlements.released_heads
         busy_keys = set(map(in_flight.key_of, arrivals)) - {None}
 
         def may_run(arrival: Arrival) -> bool:

@@ -25,6 +25,7 @@ class Leases:
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._log = context.log
         self._clock = context.clock
         self._declaration = context.declaration
         self._lease = context.declaration.lease
@@ -90,7 +91,6 @@ class Leases:
         if item.freed_by_operator or (item.renew_until is not None and now >= item.renew_until):
             item.renew_at = None
             return
-        in_flight = self._in_flight
         assert self._context.history is not None
         item.renew_at = math.inf
 
@@ -101,6 +101,6 @@ class Leases:
                 self._schedule_renewal(item, now + self._lease / 3)
                 return
             item.renew_at = None
-            in_flight.emit("lease_lost", item, logging.WARNING, "lost its lease to another worker while its handler was running")
+            self._log.emit("lease_lost", item, logging.WARNING, "lost its lease to another worker while its handler was running")
 
         self._context.history.add(self._context.commands.renew(item), item, on_reply)

@@ -46,8 +46,10 @@ from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import RUNNING
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 
@@ -69,6 +71,7 @@ class PipelineParts:
     results: CallResults
     sends: PendingSends
     in_flight: InFlight
+    settlements: Settlements
 
     # The parts that handle failed, deferred and parked messages.
     policy_runner: PolicyRunner
@@ -110,8 +113,8 @@ def _timers_of(parts: PipelineParts) -> tuple[Timer, ...]:
         return parts.deferred.deadlines(can_take=can_take and wake_at is None) + ([] if wake_at is None else [wake_at])
 
     def tick_flow_control(now: float) -> None:
-        # While an ordered message is being released, `InFlight.settle` also releases the buffered messages behind it.
-        if not parts.in_flight.released_heads:
+        # While an ordered message is being released, `Settlements.settle` also releases the buffered messages behind it.
+        if not parts.settlements.released_heads:
             parts.flow_control.tick(now)
 
     return (
@@ -136,6 +139,8 @@ class Pipeline:
         self.error: BaseException | None = None
         """The error that ended the pipeline unexpectedly."""
         self._clock = context.clock
+        self._log = context.log
+        self._stop_flags = context.stop_flags
         self._parts = parts
         self._timers = _timers_of(parts)
         self._requests: deque[Callable[[], None]] = deque()
@@ -307,7 +312,7 @@ class Pipeline:
             if not self._is_finished:
                 if parts.shutdown.roll_back_waiting_call():
                     parts.outage.exchange(self._clock.monotonic())
-                parts.in_flight.settle()
+                parts.settlements.settle()
         except BaseException as error:  # noqa: BLE001  kept in `error`, which stop() reports
             self._record_failure(error)
         try:
@@ -322,15 +327,15 @@ class Pipeline:
         Returns False if another thread has taken over the loop.
         """
         parts = self._parts
-        in_flight, admission, executor = parts.in_flight, parts.admission, parts.executor
-        if parts.intake.ended and not in_flight.detached:
+        log, admission, executor = self._log, parts.admission, parts.executor
+        if parts.intake.ended and not self._stop_flags.detached:
             self._park_sends()
             raise parts.intake.closed_error or ConnectionLostError("the broker closed the consumer")
         now = self._clock.monotonic()
-        in_flight.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
-        in_flight.has_info_listeners = in_flight.has_debug_listeners or is_event_enabled("trigger", logging.INFO)
+        log.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
+        log.has_info_listeners = log.has_debug_listeners or is_event_enabled("trigger", logging.INFO)
         parts.shutdown.tick()
-        parts.results.collect_calls(None if in_flight.stopping else executor.group_limit(self._iteration_seconds))
+        parts.results.collect_calls(None if self._stop_flags.stopping else executor.group_limit(self._iteration_seconds))
         self._run_due(now)
         admission.take(now)
         parts.outage.exchange(now)
@@ -341,7 +346,7 @@ class Pipeline:
         if (window := parts.flow_control.session_window) is not None:
             window.observe(parts.ready)
             parts.flow_control.fit_window(parts.history_status, parts.deferred.arrivals + parts.policy_runner.waiting_arrivals)
-        in_flight.settle()
+        parts.settlements.settle()
         if admission.one_per_commit:
             if self.is_occupied:
                 parts.lane_group.occupied()
@@ -368,13 +373,13 @@ class Pipeline:
         if not parts.waker.in_handler or not self._lock.acquire(blocking=False):
             return None
         try:
-            if self._is_finished or not parts.waker.in_handler or parts.intake.ended != parts.in_flight.detached:
+            if self._is_finished or not parts.waker.in_handler or parts.intake.ended != self._stop_flags.detached:
                 return None
             now = self._clock.monotonic()
             parts.shutdown.tick()
             self._run_due(now)
             parts.outage.exchange(now)
-            parts.in_flight.settle()
+            parts.settlements.settle()
             if parts.shutdown.has_ended():
                 self._finish()
             return self._time_until_due()

@@ -49,6 +49,7 @@ class DecidedCopies(Receiver):
         """
         self._can_commit = can_commit
         self._in_flight = in_flight
+        self._stop_flags = context.stop_flags
         self._declaration = context.declaration
         self._history = context.declaration.history if polls else None
         self._poll_at = 0.0
@@ -99,7 +100,7 @@ class DecidedCopies(Receiver):
         The polled copies replace the copies that are waiting for a handler, so that no waiting copy becomes stale.
         """
         self._blocked = False
-        if self._history is None or (now < self._poll_at and not self._needs_page) or self._in_flight.stopping:
+        if self._history is None or (now < self._poll_at and not self._needs_page) or self._stop_flags.stopping:
             return
         if now >= self._poll_at:
             self._poll_at = now + POLL_INTERVAL
@@ -134,7 +135,7 @@ class DecidedCopies(Receiver):
         self._poll_at = 0.0
 
     def deadlines(self) -> list[float]:
-        if self._history is None or self._in_flight.stopping or (self.is_watched and not (self._pending or self._needs_page)):
+        if self._history is None or self._stop_flags.stopping or (self.is_watched and not (self._pending or self._needs_page)):
             return []
         return [0.0 if self._needs_page else self._poll_at]
 

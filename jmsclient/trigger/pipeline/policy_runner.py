@@ -22,6 +22,7 @@ from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
 from jmsclient.trigger.state.call_record import CLAIMED
+from jmsclient.trigger.state.completions import CompletionWriter
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
     Defer,
@@ -35,6 +36,7 @@ from jmsclient.trigger.state.effects import (
     Wait,
 )
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 TIMER_SLACK = 0.001
@@ -53,6 +55,8 @@ class PolicyRunner:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
+        completions: CompletionWriter,
         *,
         deferred: DeferredMessages,
         leases: Leases,
@@ -65,6 +69,9 @@ class PolicyRunner:
     ) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._settlements = settlements
+        self._completions = completions
+        self._stop_flags = context.stop_flags
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
@@ -93,7 +100,7 @@ class PolicyRunner:
     def decide_without_history(self, item: WorkItem) -> None:
         """Apply the `history_unavailable` setting to a message that cannot be claimed. A parked message stays in the history."""
         if item.parked is not None:
-            self._in_flight.release(item, RELEASE)
+            self._settlements.release(item, RELEASE)
         else:
             self.begin(item, self._duplicate_policy.without_history(item))
 
@@ -153,7 +160,7 @@ class PolicyRunner:
                 self._ready.append(call)
             case SendCopy(destination=destination, properties=properties):
                 self._dead_letters.send(destination, messages(item.message), properties, lambda error: self._resume(item, error))
-            case Wait(interruptible=True) if self._in_flight.stopping:
+            case Wait(interruptible=True) if self._stop_flags.stopping:
                 self._resume(item, False)
             case Wait(seconds=seconds, jitter=jitter):
                 now = self._clock.monotonic()
@@ -190,23 +197,23 @@ class PolicyRunner:
     # -- outcomes ---------------------------------------------------------------------------------------------------
 
     def _apply(self, item: WorkItem, action: FinalAction | MarkCompleted | Redeliver | Defer) -> None:
-        in_flight, item.policy_steps = self._in_flight, None
+        item.policy_steps = None
         match action:
             case FinalAction.RUN:
                 self._start(item)
             case FinalAction.ACCEPT:
-                in_flight.accept(item)
+                self._settlements.accept(item)
             case FinalAction.REPLACED:
-                in_flight.accept_now(item)
+                self._settlements.accept_now(item)
             case FinalAction.SETTLED:
-                in_flight.mark_settled(item)
+                self._settlements.mark_settled(item)
             case FinalAction.PUT_BACK:
-                in_flight.untrack(item)
+                self._in_flight.untrack(item)
                 self._intake.put_back([item.arrival])
             case FinalAction.LEASE_LOST:
-                in_flight.lease_lost(item)
+                self._completions.lease_lost(item)
             case MarkCompleted(outcome=outcome):
-                in_flight.complete(item, outcome)
+                self._completions.complete(item, outcome)
             case Redeliver():
                 self._redeliver(item, action)
             case Defer(seconds=seconds) if item.is_taken and not self._declaration.transacted and not self._has_own_run(item):
@@ -228,16 +235,16 @@ class PolicyRunner:
         The broker applies the delay if it can. Otherwise the client holds the message. The client also holds it if later messages
         have to wait for it: in a serial trigger, with `order_by`, or with a window of one (IF-12).
         """
-        in_flight, arrival = self._in_flight, item.arrival
+        arrival = item.arrival
         item.requeued = redelivery.outcome.verb is not Verb.DEAD_LETTER and item.parked is None
-        if redelivery.counted and not arrival.handed_over and not in_flight.detached:
+        if redelivery.counted and not arrival.handed_over and not self._stop_flags.detached:
             self._intake.handing_over([arrival])
-        if not redelivery.wait or arrival.settled or in_flight.detached:
-            in_flight.release(item, redelivery.outcome, after_release=redelivery.after_release)
-        elif (redelivery.in_order and (self._one_at_a_time or in_flight.is_ordered(arrival))) or not self._can_delay():
+        if not redelivery.wait or arrival.settled or self._stop_flags.detached:
+            self._settlements.release(item, redelivery.outcome, after_release=redelivery.after_release)
+        elif (redelivery.in_order and (self._one_at_a_time or self._in_flight.is_ordered(arrival))) or not self._can_delay():
             self._deferred.add_failed(item, redelivery.outcome, redelivery.wait)
         else:
-            in_flight.release(item, replace(redelivery.outcome, back_off=redelivery.wait))
+            self._settlements.release(item, replace(redelivery.outcome, back_off=redelivery.wait))
 
     def _has_own_run(self, item: WorkItem) -> bool:
         """Return whether another delivery of the message is running in this trigger, so that this one is only a copy."""
@@ -250,12 +257,12 @@ class PolicyRunner:
         The claim that is in its way may belong to a dead worker, or be this message's own, whose reply came too late.
         """
         yield Wait(min(seconds, TAKEN_RECHECK_INTERVAL), interruptible=False)
-        return Redeliver(RELEASE) if self._in_flight.detached else FinalAction.PUT_BACK
+        return Redeliver(RELEASE) if self._stop_flags.detached else FinalAction.PUT_BACK
 
     def _decide_later(self, item: WorkItem, seconds: float) -> None:
         self._in_flight.untrack(item)
         if self._can_delay() and not self._in_flight.is_ordered(item.arrival) and not self._can_wait_for_original(item):
-            self._in_flight.queue_settlement(item.arrival, replace(RELEASE, delay=seconds))
+            self._settlements.queue_settlement(item.arrival, replace(RELEASE, delay=seconds))
         else:
             self._deferred.add(item, seconds)
 

@@ -15,6 +15,7 @@ from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED, RECORDED, RETURNED, SUCCEEDED, CallPhase
+from jmsclient.trigger.state.completions import CompletionWriter
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -30,6 +31,7 @@ class CallResults:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        completions: CompletionWriter,
         *,
         executor: HandlerExecutor,
         sends: PendingSends,
@@ -42,6 +44,7 @@ class CallResults:
         self._counters = context.counters
         self._has_batches = context.declaration.batch > 1
         self._in_flight = in_flight
+        self._completions = completions
         self._executor = executor
         self._sends = sends
         self._policy_runner = policy_runner
@@ -105,7 +108,7 @@ class CallResults:
                 self._failure_policy.report_retry_successes(items)
             in_flight.finished += len(items)
             self._durations.append(self._clock.monotonic() - items[0].started)
-            in_flight.complete_all(items)
+            self._completions.complete_all(items)
 
     def _fail(self, item: WorkItem) -> None:
         call = item.call

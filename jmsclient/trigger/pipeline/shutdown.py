@@ -17,7 +17,7 @@ from jmsclient.destination import ReadAheadClosePolicy, display_name
 from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit, emit_messages
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import RELEASE, RETRY, Arrival
+from jmsclient.transport.contract import RETRY, Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.execution.stop_signals import SIGNAL_DELAY
 from jmsclient.trigger.execution.transaction import HandlerTransaction
@@ -32,6 +32,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.effects import PolicySteps, Redeliver, Wait
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 DEFAULT_GRACE = 30.0
@@ -75,6 +76,7 @@ class Shutdown:
         self,
         context: TriggerContext,
         in_flight: InFlight,
+        settlements: Settlements,
         *,
         executor: HandlerExecutor,
         sends: PendingSends,
@@ -88,6 +90,9 @@ class Shutdown:
     ) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._settlements = settlements
+        self._log = context.log
+        self._stop_flags = context.stop_flags
         self._clock = context.clock
         self._declaration = context.declaration
         self._intake = context.intake
@@ -104,7 +109,7 @@ class Shutdown:
         self._winds_down = False
         self._requested_at = 0.0
         self.requested = False
-        """Whether a stop was requested. `InFlight.stopping` is set in the next loop iteration, or after the `WindDown` phase."""
+        """Whether a stop was requested. `StopFlags.stopping` is set in the next loop iteration, or after the `WindDown` phase."""
         self.all_released = context.clock.wakeup()
         """Signalled when all messages have been released to the broker. A handler may still be running."""
         self._deadline: float | None = None
@@ -159,12 +164,11 @@ class Shutdown:
 
         Withdraw the demand, and release kept messages without counting a delivery. Under DELIVER_ALL, taken messages still run.
         """
-        in_flight = self._in_flight
-        if not self.requested or in_flight.stopping:
+        if not self.requested or self._stop_flags.stopping:
             return
         self._demand.pause(Pause.STOP)  # again, because `request` may have raced with a `resume` in the loop
         if not self._winds_down:
-            self._finished_before = in_flight.finished
+            self._finished_before = self._in_flight.finished
             if self._intake.release_counts(self._capabilities()):
                 self._winds_down = True
                 self._wind_down.begin(self._requested_at, drains=self._capabilities().drain == "yes")
@@ -172,10 +176,10 @@ class Shutdown:
             if self._clock.monotonic() < self._wind_down.ends_at(deadline):
                 return
             self._wind_down.end(deadline)
-        in_flight.stopping = True
+        self._stop_flags.stopping = True
         self._policy_runner.interrupt()
         self._released += len(self._deferred) + self._demand.drain_and_release()
-        self._intake.settle(self._deferred.take_all(), RELEASE)
+        self._settlements.release_unstarted(self._deferred.take_all())
         if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
             self._discarded += self._intake.discard_taken()
         elif taken_count := self._intake.buffered_taken:
@@ -183,7 +187,7 @@ class Shutdown:
 
     def _wind_down_deadline(self) -> float | None:
         """Return the end of the grace period if the stop is in its `WindDown` phase, or else None."""
-        if not self._winds_down or self._in_flight.stopping:
+        if not self._winds_down or self._stop_flags.stopping:
             return None
         return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
 
@@ -199,7 +203,6 @@ class Shutdown:
         """Advance the stop, and return whether the pipeline has nothing left to do or wait for."""
         if not self.requested:
             return False
-        in_flight = self._in_flight
         if self._is_past_deadline():
             if self._intake.release_counts(self._capabilities()):
                 self.tick()  # ends the wind-down, and warns if unprocessed messages have to be released
@@ -207,9 +210,9 @@ class Shutdown:
                 return self._cancel_after_grace(self._clock.monotonic())
             self._close_receiver()
         if (
-            not in_flight.stopping
+            not self._stop_flags.stopping
             or self._executor.busy
-            or in_flight.running
+            or self._in_flight.running
             or self._claim_batcher.waiting
             or self._intake.buffered
         ):
@@ -232,11 +235,11 @@ class Shutdown:
             self._roll_back(item, TransactionRolledBackError(STOPPED_WAITING_TEXT))
             return
         cause = "at the end of the grace period" if self.grace_is_over else "by the application"
-        self._in_flight.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
+        self._log.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
         if self._declaration.same_transaction and item.call.state is CANCELLED:
             self._policy_runner.begin(item, self._failure_policy.history_policy.cancelled(item))
         else:
-            self._in_flight.release(item, RETRY)
+            self._settlements.release(item, RETRY)
 
     def subprocess_stopped(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Release a message as after a crash, if the signal that ended its handler's subprocess also stops the worker.
@@ -249,7 +252,7 @@ class Shutdown:
             return (yield from self._failure_policy.handler_failed(item, error))
         self._unfinished += 1
         text = f"is released to the broker, because the stop signal ended its handler's subprocess ({type(error).__name__})"
-        self._in_flight.emit("cancelled", item, logging.WARNING, text)
+        self._log.emit("cancelled", item, logging.WARNING, text)
         if self._declaration.same_transaction:
             return (yield from self._failure_policy.history_policy.cancelled(item))
         return Redeliver(RETRY)
@@ -282,14 +285,13 @@ class Shutdown:
         Running messages are not settled here. Closing the receiver returns them to the broker, which counts their delivery.
         """
         try:
-            self._in_flight.settle()
+            self._settlements.settle()
             # List the taken messages first, because the release below marks the other messages as settled too.
             taken = self._taken_in_flight()
             unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
             unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]
             unstarted += self._deferred.take_all() + self._late_arrivals
-            if unstarted:
-                self._intake.settle(unstarted, RELEASE)
+            self._settlements.release_unstarted(unstarted)
             if taken:
                 address = self._declaration.destination.address
                 text = f"of {display_name(address)} discarded (read ahead, and not handled when the worker stopped)"
@@ -338,11 +340,11 @@ class Shutdown:
     def _close_receiver(self) -> None:
         """Release all messages to the broker after the grace period, and let the running handlers continue."""
         self._deadline = None
-        self._in_flight.settle()
+        self._settlements.settle()
         for item in (*self._claim_batcher.waiting.values(), *self._in_flight.running.values()):
             item.returned = not item.is_taken
         self._close_intake()
-        self._in_flight.detached = True
+        self._stop_flags.detached = True
         self.all_released.wake()
 
     def _close_intake(self) -> None:

@@ -24,7 +24,6 @@ from jmsclient.system.fork import call_contained
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
-from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 APPLICATION = "application"
@@ -137,7 +136,6 @@ class MonitorPoller:
     def __init__(
         self,
         context: TriggerContext,
-        in_flight: InFlight,
         suspension: Suspension,
         wakeup: Wakeup,
         *,
@@ -149,7 +147,7 @@ class MonitorPoller:
         self._interval = context.declaration.options.monitor_interval
         self._max_calls = context.declaration.options.monitor_tries
         self._name = context.declaration.name
-        self._in_flight = in_flight
+        self._stop_flags = context.stop_flags
         self._suspension = suspension
         self._wakeup = wakeup
         self._recovered = recovered
@@ -162,7 +160,7 @@ class MonitorPoller:
         """Start a call of the monitor function if one is due, or collect the result of the running call."""
         if self._function is None:
             return
-        if RETRY_FAILURE not in self._suspension or self._in_flight.stopping:
+        if RETRY_FAILURE not in self._suspension or self._stop_flags.stopping:
             self._call_at = None
             self._call_count = 0
             return

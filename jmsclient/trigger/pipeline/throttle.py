@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 RECHECK_INTERVAL = 1.0
@@ -21,9 +20,9 @@ class Throttle:
     Call `acquire_permits` and `limit_to_batches` before taking messages, and `refund_unused` after claiming them.
     """
 
-    def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
+    def __init__(self, context: TriggerContext) -> None:
         declaration = context.declaration
-        self._in_flight = in_flight
+        self._stop_flags = context.stop_flags
         self._intake = context.intake
         self._limiter = limiter = context.rate_limiter
         self._batch_wait = declaration.batch_wait
@@ -49,7 +48,7 @@ class Throttle:
         over.
         """
         buffered = self._intake.buffered
-        if not self._batch_wait or self._in_flight.stopping:
+        if not self._batch_wait or self._stop_flags.stopping:
             return free_slots
         if not 0 < buffered < min(self._full_batch_size, free_slots):
             self._batch_deadline = None

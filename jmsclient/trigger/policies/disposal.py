@@ -48,7 +48,7 @@ from jmsclient.trigger.state.effects import (
     Step,
     Wait,
 )
-from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from jmsclient.trigger.state.publication import Outgoing
 from jmsclient.trigger.state.work_item import WorkItem, readable_body_hash, separate_id
@@ -87,7 +87,6 @@ class Disposal:
     def __init__(
         self,
         context: TriggerContext,
-        in_flight: InFlight,
         *,
         error_destination: Destination | None,
         fallback: Destination | None,
@@ -95,11 +94,11 @@ class Disposal:
         entry_changed: Callable[[WorkItem, Reply], PolicySteps],
     ) -> None:
         self._context = context
-        self._in_flight = in_flight
+        self._stop_flags = context.stop_flags
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._emit = in_flight.emit
+        self._emit = context.log.emit
         self._destinations = [] if error_destination is None else [error_destination]
         if fallback and fallback.address not in [
             destination.address for destination in (*self._destinations, self._declaration.destination)
@@ -222,14 +221,14 @@ class Disposal:
             addresses = " or ".join(map(display_name, destinations))
             text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a send succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
-            if self._in_flight.stopping:
+            if self._stop_flags.stopping:
                 return Redeliver(RELEASE)
             will_be_redelivered = (
                 isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
             )
             if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the send
                 return Redeliver(RETRY)
-            if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not is_taken):
+            if not (yield Wait(delay, interruptible=True)) or (self._stop_flags.detached and not is_taken):
                 return Redeliver(RELEASE)
             delay = next_delay(delay, SEND_RETRY_DELAY, MAX_SEND_DELAY)
         return None
@@ -357,7 +356,7 @@ class Disposal:
         The release raises the delivery count even if no handler saw the message, because an unreadable message would otherwise be
         redelivered forever.
         """
-        if self._in_flight.stopping:
+        if self._stop_flags.stopping:
             return (yield from self.postpone(item))
         # Dead-letter the message now, because at its own delivery limit the broker would only send it through the dead letter
         # exchange's retry loop again.

@@ -44,7 +44,8 @@ from jmsclient.trigger.state.effects import (
     SendCopy,
 )
 from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY
-from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -74,12 +75,11 @@ class DuplicatePolicy:
         self._context = context
         self._in_flight = in_flight
         self._counters = context.counters
-        self._emit = in_flight.emit
+        self._emit = context.log.emit
         self._declaration = declaration = context.declaration
         self._suspend = suspend
         self.disposal = Disposal(
             context,
-            in_flight,
             error_destination=error_destination,
             fallback=fallback,
             rejects=rejects,
@@ -87,7 +87,7 @@ class DuplicatePolicy:
         )
         self.failure_policy = FailurePolicy(context, in_flight, self.disposal, suspend=suspend)
         self._join_policy = JoinPolicy(
-            context, in_flight, self.disposal, self.failure_policy, in_doubt=self.in_doubt, on_set_complete=on_set_complete
+            context, self.disposal, self.failure_policy, in_doubt=self.in_doubt, on_set_complete=on_set_complete
         )
         self.join_spec: JoinSpec | None = (
             declaration.join if declaration.join is not None and declaration.join.collects_sets else None
@@ -311,7 +311,7 @@ class DuplicatePolicy:
         self._counters.in_progress += 1
         if self._declaration.in_progress == "in_doubt":
             return (yield from self.in_doubt(item, "in_progress"))
-        if item.entry is not None and self._in_flight.owner_died(item.entry):
+        if item.entry is not None and _has_owner_died(item.entry):
             yield QueryHistory(self._context.commands.abandon(item, item.entry))
             self._emit(
                 "owner_died",
@@ -490,3 +490,8 @@ def _adopt_claim(item: WorkItem) -> None:
     """Take over the token in the message's history entry, so that this delivery can finish the work of an earlier run."""
     item.token = item.entry.token if item.entry else item.token
     item.claimed = True
+
+
+def _has_owner_died(entry: Entry) -> bool:
+    """Return whether the entry's owner is known to be dead while its lease still has a long time to run (TR-69)."""
+    return entry.lease_left > DEAD_OWNER_DELAY and is_dead(entry.owner)

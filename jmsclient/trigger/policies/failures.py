@@ -36,7 +36,8 @@ from jmsclient.trigger.policies.sends import SendPolicy
 from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Step, Wait
-from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
 from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.sentry import report_failure
 from jmsclient.trigger.state.work_item import WorkItem
@@ -48,14 +49,15 @@ class FailurePolicy:
     def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal, *, suspend: Callable[[str], None]) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._stop_flags = context.stop_flags
         self._clock = context.clock
         self._counters = context.counters
         self._declaration = context.declaration
-        self._emit = in_flight.emit
+        self._emit = context.log.emit
         self._disposal = disposal
         self._suspend = suspend
         self.history_policy = HistoryFailurePolicy(context, in_flight, disposal)
-        self.send_policy = SendPolicy(context, in_flight, disposal)
+        self.send_policy = SendPolicy(context, disposal)
 
     def handler_failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Choose and run the policy for a call whose handler raised, or whose sends or commit failed."""
@@ -80,9 +82,9 @@ class FailurePolicy:
 
     def failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Log the failure and apply `on_error`, because the handler raised or the message is unreadable."""
-        in_flight, on_error = self._in_flight, self._declaration.on_error
+        on_error = self._declaration.on_error
         self._counters.failed += 1
-        failure = in_flight.failures.record(item.arrival, error)
+        failure = self._in_flight.failures.record(item.arrival, error)
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
         # Log a repeated error at a lower level only if the message will be redelivered.
         level = DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
@@ -178,15 +180,15 @@ class FailurePolicy:
         During the delay, the entry is `retrying` and keeps its lease. A delivery of the same message to another worker therefore
         waits, and a crash leaves the message New instead of In Doubt.
         """
-        in_flight, declaration = self._in_flight, self._declaration
+        declaration = self._declaration
         retry = declaration.retry
         if retry is None or not self._retries_left(item):
-            if not in_flight.stopping:
+            if not self._stop_flags.stopping:
                 report_failure(declaration.name, item, error)
                 self._suspend(describe_error(error))
             return (yield from self._disposal.postpone(item, error))
         redeliverable = self._is_redeliverable(item)
-        if in_flight.stopping and redeliverable:
+        if self._stop_flags.stopping and redeliverable:
             return (yield from self._disposal.postpone(item, error))
         requested_delay = _requested_delay(error)
         retry_number = item.attempt - item.earlier_runs
@@ -205,7 +207,7 @@ class FailurePolicy:
         item.retries += 1
         item.renew_until = None
         self._counters.retrying += 1
-        level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
+        level = logging.WARNING if self._in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
         text = f"failed ({describe_error(error) or type(error).__name__}): retry {retry_number} of {retry.times} in {delay:g} s"
         self._emit("retrying", item, level, text + _explain_invalid_delay(error), error=error)
         store_errors = self._counters.store_errors
@@ -227,7 +229,7 @@ class FailurePolicy:
                 # The store lost the entry and refused the claim as a precaution. Claim again regardless, because the previous run
                 # is known to have ended.
                 reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
-            if in_flight.stopping and redeliverable:
+            if self._stop_flags.stopping and redeliverable:
                 return (yield from self._disposal.postpone(item, error))
         return FinalAction.RUN
 
@@ -257,7 +259,7 @@ class FailurePolicy:
         """
         if isinstance(error, RolledBackError | TransactionRolledBackError | TransactionInDoubtError):
             return True
-        return self._in_flight.detached and isinstance(error, IllegalStateError)
+        return self._stop_flags.detached and isinstance(error, IllegalStateError)
 
     def _handle_failed_commit(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Handle a transacted call whose transaction was rolled back or is in doubt (TR-37)."""

@@ -18,7 +18,8 @@ from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
-from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
 from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.work_item import WorkItem
 
@@ -61,6 +62,7 @@ class HistoryFailurePolicy:
     def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
         self._context = context
         self._in_flight = in_flight
+        self._log = context.log
         self._disposal = disposal
         self._reported_batch: CallRecord | None = None
         self._stalled: tuple[Standstill, int, float] | None = None
@@ -91,7 +93,7 @@ class HistoryFailurePolicy:
         item.call = CallRecord()
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {describe_error(error)}"
-        self._in_flight.emit(REASON, item, logging.ERROR, text, error=error)
+        self._log.emit(REASON, item, logging.ERROR, text, error=error)
         if isinstance(command, Park):  # dead-lettering could try to park the message again
             return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
         return (yield from self._disposal.dead_letter(item, REASON, error))
@@ -108,7 +110,7 @@ class HistoryFailurePolicy:
             return (yield from self.refused(item, None, error.__cause__))
         failure = self._in_flight.failures.record(item.arrival, error)
         text = f"ran in a transaction that failed: {error}"
-        self._in_flight.emit("not_recorded", item, logging.ERROR if failure.is_new else DETAIL_LEVEL, text, error=error.__cause__)
+        self._log.emit("not_recorded", item, logging.ERROR if failure.is_new else DETAIL_LEVEL, text, error=error.__cause__)
         if item.attempt >= STANDSTILL_ATTEMPT:
             clock = self._context.clock
             standstill = self.standstill or Standstill(clock, "")
@@ -129,7 +131,7 @@ class HistoryFailurePolicy:
         self._reported_batch = call
         rerun = "each message of the batch runs again alone" if item.runs_alone else "it runs again without the failed message"
         text = f"was rolled back with its batch ({type(error).__name__}: {describe_error(error)}); {rerun}"
-        self._in_flight.emit("batch_rolled_back", item, level, text, error=error)
+        self._log.emit("batch_rolled_back", item, level, text, error=error)
         limiter = self._context.rate_limiter
         delay = 0.0 if limiter is None else limiter.reserve(self._context.clock.monotonic())
         return (yield from self._rerun(item, delay, redeliverable))

@@ -15,7 +15,6 @@ from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Defer, MarkCompleted, PolicySteps, QueryHistory
-from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -29,7 +28,6 @@ class JoinPolicy:
     def __init__(
         self,
         context: TriggerContext,
-        in_flight: InFlight,
         disposal: Disposal,
         failure_policy: FailurePolicy,
         *,
@@ -37,10 +35,9 @@ class JoinPolicy:
         on_set_complete: Callable[[], None],
     ) -> None:
         self._context = context
-        self._in_flight = in_flight
         self._counters = context.counters
         self._declaration = context.declaration
-        self._emit = in_flight.emit
+        self._emit = context.log.emit
         self._disposal = disposal
         self._failure_policy = failure_policy
         self._in_doubt = in_doubt

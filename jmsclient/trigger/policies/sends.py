@@ -14,7 +14,6 @@ from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
 from jmsclient.trigger.state.call_record import UNCONFIRMED, CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver
-from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, outgoing_of
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from jmsclient.trigger.state.work_item import WorkItem
@@ -25,10 +24,10 @@ REASON = "send_in_doubt"
 class SendPolicy:
     """Parks a received message together with its unconfirmed outgoing messages, and resends them if an operator decides so."""
 
-    def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
+    def __init__(self, context: TriggerContext, disposal: Disposal) -> None:
         self._context = context
         self._declaration = context.declaration
-        self._emit = in_flight.emit
+        self._emit = context.log.emit
         self._disposal = disposal
         self._warned = False
 

@@ -1,1 +1,1 @@
-"""A running trigger's state: in-flight messages, the history client and counters. Read `in_flight.py` first."""
+"""A running trigger's state: in-flight messages, settlements, demand, the history client and counters. Read `context.py` first."""

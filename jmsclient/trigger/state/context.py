@@ -10,8 +10,19 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.demand import Demand
 from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommands
+from jmsclient.trigger.state.message_log import MessageLog
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
+
+
+@dataclass(slots=True)
+class StopFlags:
+    """How far a lane's stop has come. Only `Shutdown` sets the flags."""
+
+    stopping: bool = False
+    """Whether the trigger is stopping, and so starts no new messages."""
+    detached: bool = False
+    """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +38,8 @@ class TriggerContext:
     stuck_calls: StuckCalls
     intake: Intake
     demand: Demand
+    log: MessageLog
+    stop_flags: StopFlags
 
     @classmethod
     def create(
@@ -41,6 +54,16 @@ class TriggerContext:
         stuck_calls: StuckCalls,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
-        history = None if declaration.history is None else HistoryClient(declaration.history, clock)
-        commands, demand = HistoryCommands(declaration, worker), Demand(declaration.name, clock, intake)
-        return cls(declaration, clock, counters, history, commands, rate_limiter, stuck_calls, intake, demand)
+        return cls(
+            declaration=declaration,
+            clock=clock,
+            counters=counters,
+            history=None if declaration.history is None else HistoryClient(declaration.history, clock),
+            commands=HistoryCommands(declaration, worker),
+            rate_limiter=rate_limiter,
+            stuck_calls=stuck_calls,
+            intake=intake,
+            demand=Demand(declaration.name, clock, intake),
+            log=MessageLog(declaration, clock),
+            stop_flags=StopFlags(),
+        )

@@ -70,7 +70,7 @@ UNPREEMPTED = {"switching": 0.0}  # Preemption lets time pass, which can end a s
 PLANTED = {
     # Bugs that were fixed before the simulation existed.
     "settling-commits-for-a-running-handler": PlantedFault(
-        "trigger.state.in_flight:InFlight.settle",
+        "trigger.state.settlements:Settlements.settle",
         "self._is_handler_running()",
         "False",
         "sends_match_run_outcome",
@@ -99,7 +99,7 @@ PLANTED = {
     ),
     "disable-fails-a-transacted-handler": PlantedFault(
         "trigger.policies.failures:FailurePolicy._ended_the_transaction",
-        "self._in_flight.detached",
+        "self._stop_flags.detached",
         "False",
         "only_failures_are_dead_letters",
         {**SENDING, "transacted": True, "faults": [disable], "points": ["handler"]},
@@ -133,7 +133,7 @@ PLANTED = {
         {**SENDING, "transacted": True, "faults": [stall_link], "points": ["send"], "seconds": 40},
     ),
     "serial-trigger-passes-its-head": PlantedFault(
-        "trigger.state.in_flight:InFlight.queue_settlement",
+        "trigger.state.settlements:Settlements.queue_settlement",
         "self.released_heads.append(arrival)",
         "pass",
         "order_is_kept",

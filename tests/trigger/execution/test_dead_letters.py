@@ -349,7 +349,7 @@ def test_stop_waits_for_dead_letter_confirmation(
         wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         pipeline = worker.triggers[Q].pipeline
         worker.request_stop(10.0)
-        wait_until(lambda: pipeline._parts.in_flight.stopping)
+        wait_until(lambda: pipeline._stop_flags.stopping)
         backend.release_confirmations()
         report = worker.stop(10.0)
     assert report.clean

@@ -29,7 +29,7 @@ from jmsclient.history.owner import this_process
 from jmsclient.message import Message, MessageKind, PlainContent
 from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
-from jmsclient.transport.contract import Arrival, Peer
+from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
@@ -94,13 +94,9 @@ class PolicyDriver:
             self.declaration, self.clock, Counters(), intake, worker="w", rate_limiter=None, stuck_calls=StuckCalls()
         )
         self.in_flight = InFlight(
-            self.context,
+            self.declaration,
             UnseenMessages(self.declaration.name, self.declaration.history if self.declaration.needs_history else None),
-            duplicate_waiters=DuplicateWaiters(),
-            peer=lambda: Peer(product="none", version="1"),
-            flush=lambda _: None,
-            commit=None,
-            is_handler_running=lambda: False,
+            DuplicateWaiters(),
         )
         self.steps: list[str] = []
         self.processing = DuplicatePolicy(
@@ -156,7 +152,7 @@ class PolicyDriver:
                 case Wait(seconds=seconds):
                     self.steps.append(f"pause {seconds:g}")
                     result = not self._stops
-                    self.in_flight.stopping = self._stops
+                    self.context.stop_flags.stopping = self._stops
 
     def _exchange(self, command: Any) -> Reply:
         (reply,) = self.history.exchange([command])

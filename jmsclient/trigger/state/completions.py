@@ -1,0 +1,105 @@
+"""Records in the history that messages are completed, and has them acknowledged once it confirms that.
+
+Requires the pipeline lock. Rules: TR-37, TR-39, TR-66.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from jmsclient.history.entries import Reply
+from jmsclient.transport.contract import Outcome, Verb
+from jmsclient.trigger.state.call_record import RECORDED
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.history_client import unclaimed_completion
+from jmsclient.trigger.state.message_log import DETAIL_LEVEL
+from jmsclient.trigger.state.settlements import Settlements
+from jmsclient.trigger.state.work_item import WorkItem
+
+
+class CompletionWriter:
+    """Completes the messages of one lane. A message without a claim is acknowledged at once."""
+
+    def __init__(self, context: TriggerContext, settlements: Settlements) -> None:
+        self._context = context
+        self._log = context.log
+        self._settlements = settlements
+
+    def complete(self, item: WorkItem, outcome: str) -> None:
+        """Mark the message's entry `completed` if it is claimed, and then acknowledge the message."""
+        item.renew_at = None
+        item.outcome = outcome
+        if item.call.state is RECORDED:
+            self._acknowledge_completed(item, recorded=True)
+            return
+        if not item.claimed and self._context.declaration.outbox and item.outgoing and self._context.history is not None:
+            self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._on_completion_reply)
+            return
+        if not item.claimed:
+            # Record the completion later, so that another delivery of the message is a Duplicate.
+            if item.unrecorded and self._context.history is not None and item.id is not None:
+                self._context.history.write_later(self._context.commands.complete(item, outcome), item)
+            self._acknowledge_completed(item, recorded=False)
+            return
+        assert self._context.history is not None
+        self._context.history.add(self._context.commands.complete(item, outcome), item, self._on_completion_reply)
+
+    def complete_all(self, items: Sequence[WorkItem]) -> None:
+        """Complete the messages of successful calls. Consecutive messages with the same id source share one `CommandBatch`."""
+        if self._context.history is None and not self._log.has_debug_listeners:
+            self._context.counters.completed += len(items)
+            self._settlements.accept_all(items)
+            return
+        group: list[WorkItem] = []
+        for item in items:
+            if item.call.state is RECORDED or not item.claimed:
+                self.complete(item, "done")
+                continue
+            item.renew_at = None
+            if group and item.source != group[0].source:
+                self._complete_group(group)
+                group = []
+            group.append(item)
+        if group:
+            self._complete_group(group)
+
+    def _complete_group(self, items: Sequence[WorkItem]) -> None:
+        assert self._context.history is not None
+        self._context.history.add_all(self._context.commands.completions(items, "done"), items, self._on_completion_replies)
+
+    def _on_completion_replies(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
+        if self._log.has_debug_listeners or [reply for reply in replies if reply.lease_lost]:
+            for item, reply in zip(items, replies, strict=True):
+                self._on_completion_reply(item, reply)
+            return
+        self._context.counters.completed += len(items)
+        self._wake_relay()
+        self._settlements.accept_all(items)
+
+    def _on_completion_reply(self, item: WorkItem, reply: Reply) -> None:
+        if reply.lease_lost:
+            self.lease_lost(item)
+        else:
+            self._acknowledge_completed(item, recorded=True)
+
+    def _acknowledge_completed(self, item: WorkItem, *, recorded: bool) -> None:
+        self._context.counters.completed += 1
+        if item.call.outgoing:
+            self._wake_relay()
+        if self._log.has_debug_listeners:
+            seconds = round(self._context.clock.monotonic() - item.started, 6) if item.started else None
+            self._log.emit(
+                "completed", item, DETAIL_LEVEL, "is completed", outcome=item.outcome, recorded=recorded, seconds=seconds
+            )
+        self._settlements.accept(item)
+
+    def _wake_relay(self) -> None:
+        if (relay := self._context.declaration.relay) is not None:
+            relay.wake()
+
+    def lease_lost(self, item: WorkItem) -> None:
+        """Release the message without acknowledging it, because another worker owns its entry (TR-39, TR-66)."""
+        self._context.counters.lease_lost += 1
+        self._log.emit("lease_lost", item, logging.ERROR, "lost its lease to another worker and is released to the broker")
+        self._settlements.release(item, Outcome(verb=Verb.RETRY, reason="lease_lost"))
