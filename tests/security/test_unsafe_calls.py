@@ -13,6 +13,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 EXEMPT_FILES = {
     "backends/jmsclient_amqp/links/stream_position.py",  # reads the position that this library wrote
+    "backends/jmsclient_jvm/codec/writer.py",  # reads the flat list that its own Java class wrote
     "jmsclient/cli/demo.py",  # reads the journal that its own workers write
     "jmsclient/cli/parked_selection.py",  # reads the temporary file that it wrote
     "jmsclient/history/sql/marks.py",  # reads marks that this library wrote

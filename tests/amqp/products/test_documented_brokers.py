@@ -34,7 +34,7 @@ def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, pro
     peer.product = "says nothing of itself"
     peer.parameters = f"?provider={provider}"
     with jmsclient.connect(peer.url) as connection:
-        consumer = connection.create_session().create_consumer("queue:///orders")
+        consumer = connection.create_session().create_consumer("queue:///orders", prefetch=10)
         header = described(0x70, encode_list([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
         consumer._core.intake.request_window()  # as `receive` would
         peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))

@@ -45,7 +45,7 @@ def test_service_bus_receives_dead_letter_reason(peer):
 def test_service_bus_message_is_persistent_and_reports_lock_expiry(peer, lock, expected):
     with connect(peer.url + SERVICE_BUS) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
-        consumer = session.create_consumer("q?readAheadAllowed=YES")
+        consumer = session.create_consumer("q?readAheadAllowed=YES", prefetch=10)
         consumer._core.intake.request_window()
         deliver(peer, lock)
         message = consumer.receive(20)
@@ -95,7 +95,7 @@ def test_rabbitmq_has_hold_limit_since_4_3(version, limit):
 def test_delivery_released_by_broker_is_settled_and_reported(peer, emitted):
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
-        consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q")
+        consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=10)
         consumer._core.intake.request_window()
         link = deliver(peer)
         consumer.receive(20)
