@@ -70,7 +70,11 @@ class DemoEndpoints:
 
 @dataclass(frozen=True, slots=True)
 class DemoResult:
-    """The counts that the demo prints at the end."""
+    """The counts that the demo prints at the end.
+
+    Each departure counts in exactly one of `announced_once`, `parked`, `announced_twice` and `lost`. A departure that was announced
+    just before a kill and then parked counts as parked, and `parked_after_announcement` says how many of those there are.
+    """
 
     departures: int
     messages: int
@@ -79,6 +83,7 @@ class DemoResult:
     resolver_new: int
     resolver_duplicate: int
     parked: int
+    parked_after_announcement: int
     announced_once: int
     announced_twice: int
     lost: int
@@ -100,7 +105,7 @@ class DemoResult:
     def balanced(self) -> bool:
         """Whether every departure was announced exactly once or parked, and the final checks found no problem."""
         nothing_wrong = self.announced_twice == self.lost == self.left_on_queue == self.findings == 0
-        return nothing_wrong and self.announced_once + self.parked >= self.departures
+        return nothing_wrong and self.announced_once + self.parked == self.departures
 
 
 def example_folder() -> Path:
@@ -216,6 +221,15 @@ def drain_queue(endpoints: DemoEndpoints, queue: str) -> int:
         return count
 
 
+def classify_departure(announcements: int, *, is_parked: bool) -> str:
+    """Return the one outcome under which a departure is counted: "twice", "parked", "once" or "lost"."""
+    if announcements > 1:
+        return "twice"
+    if is_parked:
+        return "parked"
+    return "once" if announcements else "lost"
+
+
 def reconcile(
     folder: Path, endpoints: DemoEndpoints, history: DocumentHistory, rows: list[dict[str, str]], messages: int, kills: int
 ) -> DemoResult:
@@ -231,6 +245,7 @@ def reconcile(
     parked = {item.id for item in history.in_doubt(TRIGGER)}
     unconsumed, dead_lettered = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.error_queue))
     ids = [departure_id(row) for row in rows]
+    outcomes = Counter(classify_departure(announced[id], is_parked=id in parked) for id in ids)  # noqa: A001
     return DemoResult(
         departures=len(rows),
         messages=messages,
@@ -238,10 +253,11 @@ def reconcile(
         duplicate=events["duplicate"],
         resolver_new=events["resolved:new"],
         resolver_duplicate=events["resolved:duplicate"],
-        parked=len(parked),
-        announced_once=sum(1 for id in ids if announced[id] == 1),  # noqa: A001
-        announced_twice=sum(1 for number in announced.values() if number > 1),
-        lost=sum(1 for id in ids if not announced[id] and id not in parked),  # noqa: A001
+        parked=outcomes["parked"],
+        parked_after_announcement=sum(1 for id in parked if announced[id] == 1),  # noqa: A001
+        announced_once=outcomes["once"],
+        announced_twice=outcomes["twice"],
+        lost=outcomes["lost"],
         left_on_queue=unconsumed,
         dead_lettered=dead_lettered,
         kills=kills,
@@ -263,6 +279,7 @@ def print_result(result: DemoResult, seconds: float) -> None:
         ("decided by the resolver: New", result.resolver_new),
         ("decided by the resolver: Duplicate", result.resolver_duplicate),
         ("parked as In Doubt: a person decides", result.parked),
+        ("  of these, announced just before a kill", result.parked_after_announcement),
         ("announced exactly once", result.announced_once),
         ("announced twice", result.announced_twice),
         ("lost (neither announced nor parked)", result.lost),

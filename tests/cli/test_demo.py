@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
+
+from jmsclient.cli.demo import DemoEndpoints, departure_id, reconcile
+from jmsclient.history import DocumentHistory
 
 COMMAND = [sys.executable, "-m", "jmsclient", "demo"]
 DEMO = ["--seed", "7", "--keep"]
@@ -27,6 +33,36 @@ def assert_balanced(result: subprocess.CompletedProcess[str]) -> None:
     assert "the books balance" in result.stdout
     once, parked = (int(totals[name]) for name in ("announced exactly once", "parked as In Doubt: a person decides"))
     assert f"{once:,} announced once, {parked:,} parked for review" in result.stdout
+    assert once + parked == 2699
+
+
+@pytest.mark.parametrize(
+    ("announcements", "is_parked", "outcome", "balanced"),
+    [
+        (1, False, "1 announced once, 0 parked for review", True),
+        (0, True, "0 announced once, 1 parked for review", True),
+        (1, True, "0 announced once, 1 parked for review", True),
+        (0, False, "0 announced once, 0 parked for review, 1 lost", False),
+        (2, False, "0 announced once, 0 parked for review, 1 announced twice", False),
+        (2, True, "0 announced once, 0 parked for review, 1 announced twice", False),
+    ],
+)
+def test_departure_is_counted_under_one_outcome(
+    announcements: int, is_parked: bool, outcome: str, balanced: bool, tmp_path: Path
+) -> None:
+    row = {"carrier": "UA", "flight": "1", "date": "2013-01-01", "origin": "LGA"}
+    with closing(sqlite3.connect(tmp_path / "ledger.db")) as ledger, ledger:
+        ledger.execute("CREATE TABLE announcements (departure TEXT)")
+        ledger.executemany("INSERT INTO announcements VALUES (?)", [(departure_id(row),)] * announcements)
+    (tmp_path / "journal.jsonl").touch()
+    history = Mock(spec=DocumentHistory)
+    history.in_doubt.return_value = [Mock(id=departure_id(row))] if is_parked else []
+    endpoints = DemoEndpoints("embedded:", "queue:///departures", "queue:///DLQ", 0.0)
+
+    result = reconcile(tmp_path, endpoints, history, [row], messages=1, kills=3)
+
+    assert (result.outcome, result.balanced) == (outcome, balanced)
+    assert result.parked_after_announcement == (is_parked and announcements == 1)
 
 
 @pytest.mark.rule("TR-37")

@@ -93,7 +93,7 @@ def test_orderly_stops_leave_nothing_in_doubt(shop):
 def test_demo_accounts_for_every_message(shop):
     title = shop.cli("demo", "--broker", shop.url, "--seed", "1").splitlines()[0]
     once, parked = map(int, re.findall(r"\d+", title.replace(",", "")))  # a lost or repeated message would add a third number
-    assert once <= 2699 <= once + parked  # a kill just after an announcement parks a message that also counts as announced
+    assert once + parked == 2699
 
 
 @on(*(PROVIDERS if IS_LONG else [ClassicOpenWire]))
