@@ -58,8 +58,9 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
         page.screenshot(path=folder / f"console-{name}.png")
 
     page.get_by_text(re.compile("[23] workers died")).wait_for(timeout=300_000)
-    wait_for_updates(page, 8)
-    page.reload()
+    wait_for_text(page.get_by_role("main"), "Prefetched")  # the next worker has started
+    wait_for_updates(page, 4)
+    page.reload()  # drops the resolved problem "No worker is running", which the page would keep showing
     screenshot("now", "Prefetched")
     demo.wait_for("the console stays", timeout=330)
     assert "the books balance" in demo.text()
