@@ -11,20 +11,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Literal
 
 from jmsclient.clock import Clock
-from jmsclient.destination import Persistence, ReadAheadAllowed, display_name
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
+from jmsclient.destination import ReadAheadAllowed, display_name
+from jmsclient.errors import HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
-from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, ask_queue, decide, inhibited_by_history
-from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
+from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, ask_queue
+from jmsclient.options import DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
-from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Arrival, QueueReadAhead, Receiver, ReceiverSpec, Transport
+from jmsclient.transport.contract import Arrival, Receiver, Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.binding import takes_async_session
 from jmsclient.trigger.declaration.spec import Declaration
@@ -33,6 +31,7 @@ from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.pipeline.build import MessageSource, build_pipeline
+from jmsclient.trigger.pipeline.plan import plan_lane
 from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
 from jmsclient.trigger.pipeline.waker import Waker
@@ -63,14 +62,13 @@ class Lane:
         request_timeout: float,
         default_read_ahead: DefaultReadAhead,
         watchdog: InlineWatchdog | None,
-        is_first: bool,
-        pool_role: Literal["first", "spare"] | None,
+        number: int,
         urls: FailoverUrls | None = None,
         resume: object = None,
     ) -> None:
         """Open the session and the receiver. Errors of the transport propagate.
 
-        Only a trigger's first lane (`is_first`) polls for decided messages and calls the monitor. For `pool_role` and `resume`, see
+        Only a trigger's first lane (`number` 0) polls for decided messages and calls the monitor. For `resume`, see
         `ReceiverSpec`. `urls` are those of `transport`, in case the lane needs a connection of its own.
         """
         self._clock = clock
@@ -81,9 +79,11 @@ class Lane:
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
         spec = receiver_spec(declaration, capabilities)
-        declaration, window = _with_window(declaration, capabilities, spec)
         transport = transport_for(declaration, spec, transport, urls, request_timeout)
         queue = ask_queue(transport, declaration.destination, deadline)
+        plan_with = partial(plan_lane, declaration, number, capabilities, spec, queue)
+        plan = plan_with(default_read_ahead)
+        declaration, options, is_first = plan.declaration, plan.options, number == 0
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
@@ -94,10 +94,6 @@ class Lane:
         else:
             self._session = transport.open_session(transacted=False, deadline=deadline)
         wakeup = clock.wakeup()
-        options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
-        capable = capabilities.take_on_arrival
-        initial_decision = _decide_read_ahead(declaration, default_read_ahead, queue, options, capable=capable)
-        takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
         unseen = UnseenMessages(
             declaration.name,
             declaration.history if declaration.needs_history else None,
@@ -108,8 +104,7 @@ class Lane:
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,
-            # Without prefetch the buffer has no spare messages, so refill at once.
-            refill=options.read_ahead_refill if capabilities.prefetch_by_default else 100,
+            refill=plan.refill,
             counts_unsettled=True,
             clock=clock,
             on_arrival=wakeup.wake,
@@ -118,13 +113,15 @@ class Lane:
             on_lost=unseen.lost,
             on_batch=partial(_log_buffered, declaration.name) if is_journaled else None,
             records_hand_over=capabilities.records_hand_over,
-            sent_settled=takes_all,
+            sent_settled=plan.takes_all,
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
-        spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role, resume=resume)
-        if window is not None:
-            spec = replace(spec, concurrency=window.concurrency, group_size=window.group_size if window.may_group else None)
-            if window.concurrency > 1 and not capabilities.pipelines_sends:
+        spec = replace(spec, takes_all=plan.takes_all, read_ahead=plan.read_ahead.used, pool_role=plan.pool_role, resume=resume)
+        window = None
+        if (sessions := plan.sessions) is not None:
+            window = SessionWindow(sessions, declaration.batch)
+            spec = replace(spec, concurrency=sessions.concurrency, group_size=window.group_size if sessions.may_group else None)
+            if sessions.concurrency > 1 and not capabilities.pipelines_sends:
                 publisher.queue.overlap_batches()
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
@@ -140,12 +137,12 @@ class Lane:
         """The lane's destination, if the broker reports that it is a stream."""
         self.resume_state = receiver.resume_state
         """The state for the lane that replaces this one, such as the position in a stream."""
-        default = receiver.default_read_ahead
-        default = default_read_ahead if default is DefaultReadAhead.UNKNOWN else default
-        decision = _decide_read_ahead(declaration, default, queue, options, capable=capable)
-        self.read_ahead = ReadAhead(decision, intake)
+        if receiver.default_read_ahead is not DefaultReadAhead.UNKNOWN:  # the embedded broker reports it only to an open receiver
+            plan = plan_with(receiver.default_read_ahead)
+        self.plan = plan
+        self.read_ahead = ReadAhead(plan.read_ahead, intake)
         self._intake = intake
-        if decision.used:
+        if plan.read_ahead.used:
             intake.set_window(options.read_ahead_messages, take_on_arrival=True)
         context = TriggerContext.create(
             declaration,
@@ -160,19 +157,20 @@ class Lane:
             transport=transport,
             session=self._session,
             transaction=self._transaction,
+            one_per_commit=plan.one_per_commit,
             unseen=unseen,
             error_destination=receiver.error_destination,
             idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
-            session_window=None if decision.used else window,
+            session_window=None if plan.read_ahead.used else window,
         )
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
-            _log_read_ahead(declaration, self.read_ahead, decision)
+            _log_read_ahead(declaration, self.read_ahead, plan.read_ahead)
             _warn_of_locking_timeout(declaration)
             _warn_of_endless_redelivery(declaration, is_stream=receiver.is_stream or receiver is self._stream)
-        if pool_role != "spare":
+        if plan.pool_role != "spare":
             _check_retention(declaration, receiver)
 
     def start(self) -> None:
@@ -256,28 +254,6 @@ def _warn_of_locking_timeout(declaration: Declaration) -> None:
             emit("trigger", "timeout_keeps_lock", text, level=logging.WARNING, trigger=declaration.name)
 
 
-def _with_window(
-    declaration: Declaration, capabilities: Capabilities, spec: ReceiverSpec
-) -> tuple[Declaration, SessionWindow | None]:
-    """Return the declaration with its window (`prefetch`) adjusted to the provider, and its `SessionWindow` if it needs one.
-
-    Raises ConfigurationError if the trigger needs more messages than a receiver can hold.
-    """
-    if declaration.transacted and capabilities.commit_takes_delivered:
-        return replace(declaration, prefetch=1), None
-    limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity
-    if limit is not None and needed > limit:
-        raise ConfigurationError(
-            f"trigger {display_name(declaration.name)!r} needs {needed} unacknowledged messages at once, "
-            f"but this connection allows {limit} per "
-            "consumer; lower concurrency, batch or prefetch, or raise the connection's limit"
-        )
-    if not capabilities.prefetch_by_default:
-        window = SessionWindow(declaration, limit, is_shareable=spec.kind in ("queue", "shared_durable"))
-        return replace(declaration, prefetch=window.limit), window
-    return (declaration if limit is None or declaration.window <= limit else replace(declaration, prefetch=limit)), None
-
-
 def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     ids = [arrival.content.message_id for arrival in batch]
     text = f"entered the buffer of trigger {display_name(trigger)!r}"
@@ -294,27 +270,6 @@ def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead, decision: R
     emit(
         "trigger", "read_ahead", f"trigger {display_name(name)!r}: {read_ahead.explain()}", level=level, trigger=name, status=status
     )
-
-
-def _decide_read_ahead(
-    declaration: Declaration, default: DefaultReadAhead, queue: QueueReadAhead | None, options: ConsumerOptions, *, capable: bool
-) -> ReadAheadDecision:
-    """Decide whether the trigger uses read ahead (TR-28, TR-64).
-
-    A trigger counts as a DUPS_OK consumer. A history inhibits read ahead while `non_persistent` has its default.
-    """
-    decision = decide(
-        declaration.destination.read_ahead_allowed,
-        default,
-        mode=AcknowledgeMode.TRANSACTED if declaration.transacted else AcknowledgeMode.DUPS_OK,
-        read_ahead_messages=options.read_ahead_messages,
-        prefetch=declaration.prefetch,
-        capable=capable,
-        queue=queue,
-    )
-    if not decision.used or declaration.history is None or declaration.non_persistent != "check":
-        return decision
-    return inhibited_by_history(decision)
 
 
 def _check_retention(declaration: Declaration, receiver: Receiver) -> None:

@@ -36,19 +36,17 @@ OpenLane = Callable[[int, LaneGroup], Lane]
 class LanePool:
     """Opens and closes the lanes of one destination, at most one per entry in `lane_numbers`. Thread-safe.
 
-    If `is_elastic`, only the first lane is permanent. The others, called spare lanes, open and close as the load changes. Otherwise
-    all lanes are permanent.
+    If the first lane's plan gives it a `pool_role`, the pool is elastic and only that lane is permanent. The others, called spare
+    lanes, open and close as the load changes. Otherwise all lanes are permanent.
     """
 
-    def __init__(
-        self, trigger: str, lane_numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
-    ) -> None:
+    def __init__(self, trigger: str, lane_numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock) -> None:
         self._trigger = trigger
         self._lane_numbers = lane_numbers
         self._open_lane = open_lane
-        self._group = replace(group, occupied=self._record_load) if is_elastic else group
+        self._group = replace(group, occupied=self._record_load)
         self._clock = clock
-        self._is_elastic = is_elastic
+        self._is_elastic = False
         self._wakeup = clock.wakeup()
         self._lock = threading.RLock()  # guards the fields below; re-entrant for signal handlers
         self._lanes: dict[int, Lane] = {}  # the dictionary is replaced instead of modified, so that it can be read without the lock
@@ -81,10 +79,13 @@ class LanePool:
 
     def open(self) -> None:
         """Open and start the permanent lanes. If the transport raises, the caller must close those already in `lanes`."""
-        for number in self._lane_numbers[: 1 if self._is_elastic else None]:
+        for number in self._lane_numbers:
             lane = self._open_lane(number, self._group)
+            self._is_elastic = lane.plan.pool_role == "first"
             self._lanes = {**self._lanes, number: lane}
             lane.start()
+            if self._is_elastic:
+                break
 
     def set_suspended(self, is_suspended: bool, request: Callable[[Pipeline], None]) -> None:
         """Suspend or resume each pipeline with `request`.
@@ -107,7 +108,7 @@ class LanePool:
 
     def _record_load(self) -> None:
         """Update the peak load, and open another lane if one is needed. Called by the pipeline of a lane that has a message."""
-        if self._peak == len(self._lane_numbers):
+        if not self._is_elastic or self._peak == len(self._lane_numbers):
             return
         occupied = self._count_occupied()
         with self._lock:

@@ -60,7 +60,6 @@ class RunningTrigger:
         open_lane: Callable[[int, Counters, LaneGroup], Lane],
         *,
         clock: Clock,
-        is_elastic: Callable[[], bool],
         on_failed: Callable[[], None],
         on_recovered: Callable[[], None] | None = None,
         state: TriggerState = "enabled",
@@ -72,7 +71,6 @@ class RunningTrigger:
             publisher: Sends the trigger's outgoing messages.
             open_lane: Opens the lane with a given number.
             clock: The source of time.
-            is_elastic: Returns whether lanes open on demand.
             on_failed: Called when a pipeline ends unexpectedly.
             on_recovered: Called when the monitor returns True. By default the trigger resumes.
             state: The initial state, which an operator may have set in the process that this one replaces.
@@ -85,7 +83,6 @@ class RunningTrigger:
         self._publisher = publisher
         self._open_lane = open_lane
         self._clock = clock
-        self._is_elastic = is_elastic
         self._counters = [Counters() for _ in lane_declarations(declaration)]
         self._swept_at_start = self._swept_at_reset = self._swept_entries
         self._state_lock = threading.Lock()  # guards the set of lanes; held while the trigger is being disabled or enabled
@@ -168,9 +165,6 @@ class RunningTrigger:
         lanes = lane_declarations(declaration)
         resume_states: dict[int, object] = {}  # by lane number, so that a reopened lane keeps its position in a stream
 
-        def is_elastic() -> bool:
-            return declaration.transacted and declaration.concurrency > 1 and transport.capabilities.commit_takes_delivered
-
         def open_lane(number: int, counters: Counters, lane_group: LaneGroup) -> Lane:
             while True:
                 try:
@@ -192,8 +186,7 @@ class RunningTrigger:
                 request_timeout=request_timeout,
                 watchdog=watchdog,
                 default_read_ahead=default_read_ahead,
-                is_first=number == 0,
-                pool_role=("spare" if number % declaration.concurrency else "first") if is_elastic() else None,
+                number=number,
                 urls=urls,
                 resume=resume_states.get(number),
             )
@@ -205,7 +198,6 @@ class RunningTrigger:
             publisher,
             open_lane,
             clock=clock,
-            is_elastic=is_elastic,
             on_failed=on_failed,
             on_recovered=on_recovered,
             state=state,
@@ -449,14 +441,7 @@ class RunningTrigger:
             return self._open_lane(number, self._counters[number], group)
 
         pools = tuple(
-            LanePool(
-                declaration.name,
-                lane_numbers[first : first + pool_size],
-                open_lane,
-                self._lane_group,
-                self._clock,
-                is_elastic=self._is_elastic(),
-            )
+            LanePool(declaration.name, lane_numbers[first : first + pool_size], open_lane, self._lane_group, self._clock)
             for first in lane_numbers[::pool_size]
         )
         try:

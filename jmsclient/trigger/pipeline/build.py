@@ -57,6 +57,7 @@ class MessageSource:
     """The broker connection. Its peer and capabilities are read on each use, because a failover may lead to another product."""
     session: TransportSession
     transaction: HandlerTransaction | None
+    one_per_commit: bool
     unseen: UnseenMessages
     error_destination: Destination | None
     """The broker's own destination for failed messages."""
@@ -183,7 +184,7 @@ def build_pipeline(
         flow_control=flow_control,
         suspension=suspension,
         shutdown=shutdown,
-        one_per_commit=transaction is not None and capabilities().commit_takes_delivered,
+        one_per_commit=source.one_per_commit,
     )
     results = CallResults(
         context,

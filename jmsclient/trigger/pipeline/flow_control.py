@@ -102,11 +102,11 @@ class FlowControl:
             intake.buffer,
             read_ahead=intake.take_on_arrival,
             rate_limiter=context.rate_limiter,
-            receives_ahead=session_window is not None and session_window.may_receive_ahead,
+            receives_ahead=session_window is not None and session_window.plan.may_receive_ahead,
         )
         self.session_window = session_window
         if session_window is not None:
-            intake.resize(session_window.minimum)
+            intake.resize(session_window.plan.minimum)
         self._rate_limited = context.rate_limiter is not None
         self._max_hold = self._overdue.max_hold_time
         self._oldest_arrived_at = 0.0

@@ -10,37 +10,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.pipeline.plan import SessionPlan
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
-
-ORDERED_FACTOR = 4
-"""Enlarges the window with `order_by`, because messages that wait behind another with the same key keep no handler busy."""
 
 
 class SessionWindow:
-    """The window of one lane, which follows its history and its waiting messages.
+    """The window of one lane, which follows its history and its waiting messages within the bounds of `plan`."""
 
-    Args:
-        declaration: The trigger.
-        max_unsettled: The number of messages that a receiver can hold, or None.
-        is_shareable: Whether the source allows several consumers, as a queue or a shared durable subscription does.
-    """
-
-    def __init__(self, declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool) -> None:
-        has_history, is_keyed = declaration.history is not None, declaration.order_key is not None
-        needed = declaration.prefetch or declaration.capacity * (ORDERED_FACTOR if is_keyed else 1)
-        largest = declaration.window if has_history and not declaration.serial else needed
-        self.limit = min(largest, max_unsettled or largest)
-        """The most messages that the lane ever holds."""
-        self.minimum = min(needed, self.limit)
-        is_parallel = is_shareable and declaration.concurrency > 1 and not is_keyed
-        self.concurrency = declaration.capacity if is_parallel else 1
-        """The value for `ReceiverSpec.concurrency`."""
-        self.may_receive_ahead = is_parallel and declaration.durable and declaration.batch == 1 and self.minimum < self.limit
+    def __init__(self, plan: SessionPlan, batch: int) -> None:
+        self.plan = plan
         self.receives_ahead = False
-        self.may_group = is_shareable and declaration.batch > 1 and has_history and declaration.on_error != "redeliver"
-        self._batch = declaration.batch
+        self._batch = batch
         self._is_checked = True
         self._was_skipped = False  # whether a message has ever run unchecked, because it had no id or was not persistent
         self._is_cautious = True  # whether the history may have lost entries, according to the last new message's claim (TR-53)
@@ -63,5 +44,6 @@ class SessionWindow:
         """Return the window, given the number of messages that wait for a retry or a lease and so need no handler."""
         self._is_checked = not (self._was_skipped or history.is_bypassed)
         is_trusted = self._is_checked and history.probe_at is None and not self._is_cautious
-        self.receives_ahead = self.may_receive_ahead and is_trusted
-        return self.limit if self.receives_ahead else min(self.limit, self.minimum + waiting)
+        plan = self.plan
+        self.receives_ahead = plan.may_receive_ahead and is_trusted
+        return plan.limit if self.receives_ahead else min(plan.limit, plan.minimum + waiting)

@@ -1,0 +1,133 @@
+"""Decides a lane's window, read ahead and role in its pool, from the trigger's settings and the broker's capabilities. Pure.
+
+Rules: IF-17, IF-46, TR-28, TR-62, TR-64.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from jmsclient.destination import Persistence, display_name
+from jmsclient.errors import ConfigurationError
+from jmsclient.jms.read_ahead import ReadAheadDecision, decide, inhibited_by_history
+from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.contract import QueueReadAhead, ReceiverSpec
+from jmsclient.trigger.declaration.spec import Declaration
+
+ORDERED_FACTOR = 4
+"""Enlarges the window with `order_by`, because messages that wait behind another with the same key keep no handler busy."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class SessionPlan:
+    """The bounds of a `SessionWindow`, on a Java client where each message takes a JMS session."""
+
+    minimum: int
+    limit: int
+    """The most messages that the lane ever holds."""
+    concurrency: int
+    """The value for `ReceiverSpec.concurrency`."""
+    may_receive_ahead: bool
+    may_group: bool
+    """Whether the messages of a batch may share a session and a commit."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class LanePlan:
+    """How one lane receives."""
+
+    declaration: Declaration
+    """The lane's settings, with the window (`prefetch`) adjusted to the provider."""
+    options: ConsumerOptions
+    refill: int | Literal["empty"]
+    read_ahead: ReadAheadDecision
+    takes_all: bool
+    """Whether the broker may settle every message as it sends it."""
+    sessions: SessionPlan | None
+    one_per_commit: bool
+    """Whether a commit would also consume a prefetched message, so that the lane fetches only between transactions."""
+    pool_role: Literal["first", "spare"] | None
+    """The lane's role in an elastic `LanePool`, or None if all of the pool's lanes are permanent."""
+
+
+def plan_lane(
+    declaration: Declaration,
+    number: int,
+    capabilities: Capabilities,
+    spec: ReceiverSpec,
+    queue: QueueReadAhead | None,
+    default: DefaultReadAhead,
+) -> LanePlan:
+    """Return the plan of the lane with this number. `queue` and `default` are the destination's read ahead settings.
+
+    Raises ConfigurationError if the trigger needs more messages than a receiver can hold.
+    """
+    one_per_commit = declaration.transacted and capabilities.commit_takes_delivered
+    limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity
+    sessions = None
+    if one_per_commit:
+        declaration = replace(declaration, prefetch=1)
+    elif limit is not None and needed > limit:
+        raise ConfigurationError(
+            f"trigger {display_name(declaration.name)!r} needs {needed} unacknowledged messages at once, "
+            f"but this connection allows {limit} per "
+            "consumer; lower concurrency, batch or prefetch, or raise the connection's limit"
+        )
+    elif not capabilities.prefetch_by_default:
+        sessions = _plan_sessions(declaration, limit, is_shareable=spec.kind in ("queue", "shared_durable"))
+        declaration = replace(declaration, prefetch=sessions.limit)
+    elif limit is not None and declaration.window > limit:
+        declaration = replace(declaration, prefetch=limit)
+    options = declaration.buffers.get(declaration.destination) or ConsumerOptions()
+    read_ahead = _decide_read_ahead(declaration, default, queue, options, capable=capabilities.take_on_arrival)
+    is_elastic = one_per_commit and declaration.parallel_lanes > 1
+    return LanePlan(
+        declaration=declaration,
+        options=options,
+        # Without prefetch the buffer has no spare messages, so refill at once.
+        refill=options.read_ahead_refill if capabilities.prefetch_by_default else 100,
+        read_ahead=read_ahead,
+        takes_all=declaration.destination.persistence is Persistence.NON and read_ahead.used,
+        sessions=sessions,
+        one_per_commit=one_per_commit,
+        pool_role=("spare" if number % declaration.parallel_lanes else "first") if is_elastic else None,
+    )
+
+
+def _plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool) -> SessionPlan:
+    """`is_shareable` is whether the source allows several consumers, as a queue or a shared durable subscription does."""
+    has_history, is_keyed = declaration.history is not None, declaration.order_key is not None
+    needed = declaration.prefetch or declaration.capacity * (ORDERED_FACTOR if is_keyed else 1)
+    largest = declaration.window if has_history and not declaration.serial else needed
+    limit = min(largest, max_unsettled or largest)
+    is_parallel = is_shareable and declaration.concurrency > 1 and not is_keyed
+    return SessionPlan(
+        minimum=min(needed, limit),
+        limit=limit,
+        concurrency=declaration.capacity if is_parallel else 1,
+        may_receive_ahead=is_parallel and declaration.durable and declaration.batch == 1 and needed < limit,
+        may_group=is_shareable and declaration.batch > 1 and has_history and declaration.on_error != "redeliver",
+    )
+
+
+def _decide_read_ahead(
+    declaration: Declaration, default: DefaultReadAhead, queue: QueueReadAhead | None, options: ConsumerOptions, *, capable: bool
+) -> ReadAheadDecision:
+    """Decide whether the trigger uses read ahead (TR-28, TR-64).
+
+    A trigger counts as a DUPS_OK consumer. A history inhibits read ahead while `non_persistent` has its default.
+    """
+    decision = decide(
+        declaration.destination.read_ahead_allowed,
+        default,
+        mode=AcknowledgeMode.TRANSACTED if declaration.transacted else AcknowledgeMode.DUPS_OK,
+        read_ahead_messages=options.read_ahead_messages,
+        prefetch=declaration.prefetch,
+        capable=capable,
+        queue=queue,
+    )
+    if not decision.used or declaration.history is None or declaration.non_persistent != "check":
+        return decision
+    return inhibited_by_history(decision)
