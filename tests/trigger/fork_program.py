@@ -23,7 +23,7 @@ from jmsclient.options import TriggerOptions
 FOLDER = Path(sys.argv[1])
 BODIES = ["return", "raise", "exit"]
 WARM_UP = "warm"
-"""The body of warm-up messages. The handler returns immediately for them, so that the trigger switches to inline mode."""
+"""The body of warm-up messages. The handler returns immediately for them, so that the trigger switches to direct mode."""
 done: list[str] = []
 """The bodies whose handlers have finished in this process, or are about to finish."""
 LOG_FD = 50

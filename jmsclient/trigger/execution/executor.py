@@ -149,13 +149,13 @@ class HandlerExecutor:
                 self._loop.start(async_jobs)
 
     @property
-    def prefers_inline(self) -> bool:
-        """Whether handlers are so fast that the pipeline should run them itself (`run_inline` instead of `start`)."""
-        return self._threads.inline_mode.active
+    def prefers_direct(self) -> bool:
+        """Whether handlers are so fast that the pipeline should run them itself (`run_directly` instead of `start`)."""
+        return self._threads.direct_mode.active
 
-    def run_inline(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
+    def run_directly(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
         """Run the calls on the current thread. Return False if another thread has taken over the pipeline's loop."""
-        return self._threads.run_inline(self._create_jobs(ready), resume_loop)
+        return self._threads.run_directly(self._create_jobs(ready), resume_loop)
 
     def group_limit(self, iteration_seconds: Sequence[float]) -> int | None:
         """Return the best `limit` for `collect`, given the durations of recent iterations. See `HandlerLoop.group_limit`."""
@@ -175,8 +175,8 @@ class HandlerExecutor:
         self._threads.serve()
 
     def on_idle(self) -> None:
-        """Stop running fast handlers on the pipeline's thread (`InlineMode`), because the pipeline has no more work."""
-        self._threads.inline_mode.deactivate()
+        """Stop running fast handlers on the pipeline's thread (`DirectMode`), because the pipeline has no more work."""
+        self._threads.direct_mode.deactivate()
 
     @property
     def owns_current_thread(self) -> bool:

@@ -1,8 +1,8 @@
-"""Runs plain (not async) handlers on threads that start on demand or, while they are fast, inline on the pipeline's thread.
+"""Runs plain (not async) handlers on threads that start on demand or, while they are fast, directly on the pipeline's thread.
 
 A thread switch costs more than a very short handler. A *group* is the handler calls that the pipeline starts together. After
-several groups that each finish within 1 ms, the pipeline's thread runs handlers itself (*inline mode*), until a call is slow or no
-work is left.
+several groups that each finish within 1 ms, the pipeline's thread runs handlers itself (*direct mode*), until a call is slow or no
+work is left. This differs from a serial trigger, whose handler always runs *inline* while the watchdog holds the lock.
 
 Meanwhile one handler thread, the *watcher*, checks the pipeline's thread every 10 ms. If that thread is still in the same call, or
 has spent too long on one group, the two threads swap roles. The concurrency limit therefore holds, and a slow call delays others
@@ -46,10 +46,10 @@ again.
 """
 
 
-class InlineMode:
-    """Decides whether handlers run inline, that is, on the pipeline's thread.
+class DirectMode:
+    """Decides whether handlers run directly, that is, on the pipeline's thread.
 
-    The handler thread that watches for slow inline calls (the watcher) calls `take_over`. The thread that currently runs the
+    The handler thread that watches for slow direct calls (the watcher) calls `take_over`. The thread that currently runs the
     pipeline calls all other methods.
     """
 
@@ -138,7 +138,7 @@ class HandlerThreads:
     thread. If that thread leaves jobs in the queue, it wakes the next thread before it runs its own job. Handlers that block thus
     get a thread each, while fast handlers do not cost a wakeup each.
 
-    If `is_adaptive`, the pipeline's thread runs the handlers itself while they are fast (`InlineMode`).
+    If `is_adaptive`, the pipeline's thread runs the handlers itself while they are fast (`DirectMode`).
     """
 
     def __init__(
@@ -155,15 +155,15 @@ class HandlerThreads:
         self._finished = finished
         self._wake_pipeline = wake
         self._is_adaptive = is_adaptive and concurrency > 1
-        self.inline_mode = InlineMode()
+        self.direct_mode = DirectMode()
         self._jobs: deque[Job] = deque()  # needs no lock, because append and popleft are atomic
-        self._inline_jobs: deque[Job] = deque()
-        """The jobs of the current `run_inline` call that have not started.
+        self._direct_jobs: deque[Job] = deque()
+        """The jobs of the current `run_directly` call that have not started.
 
         Apart from that call, only a thread that has taken over the pipeline may take from this queue. Otherwise the concurrency
         limit could be exceeded, and no thread might be left to watch for slow calls.
         """
-        self._resume_loop: ResumeLoop | None = None  # set by the latest `run_inline`
+        self._resume_loop: ResumeLoop | None = None  # set by the latest `run_directly`
         self._commands: queue.SimpleQueue[ThreadCommand] = queue.SimpleQueue()
         self._waking = False
         """Whether a thread has been woken and has not checked the queue yet.
@@ -185,7 +185,7 @@ class HandlerThreads:
 
     def start(self, jobs: Sequence[Job]) -> None:
         """Queue the jobs in order for the next free threads."""
-        self.inline_mode.on_dispatched()
+        self.direct_mode.on_dispatched()
         self._jobs.extend(jobs)
         if jobs:
             self._wake()
@@ -195,22 +195,22 @@ class HandlerThreads:
 
         If the pipeline's thread is to run the next handlers itself, make a handler thread watch it for slow calls.
         """
-        if self._is_adaptive and self.inline_mode.on_group_finished():
+        if self._is_adaptive and self.direct_mode.on_group_finished():
             self._send_command(ThreadCommand.WATCH_PIPELINE)
 
-    def run_inline(self, jobs: Sequence[Job], resume_loop: ResumeLoop) -> bool:
+    def run_directly(self, jobs: Sequence[Job], resume_loop: ResumeLoop) -> bool:
         """Run the jobs on the calling thread, which runs the pipeline's loop.
 
         If a call is slow, a handler thread takes over and calls `resume_loop`. This method then returns False, and its caller must
         call `serve`.
         """
-        execute, finished, mode, thread_id = self._chain.execute, self._finished, self.inline_mode, threading.get_ident()
-        inline_jobs = self._inline_jobs = deque(jobs)
+        execute, finished, mode, thread_id = self._chain.execute, self._finished, self.direct_mode, threading.get_ident()
+        direct_jobs = self._direct_jobs = deque(jobs)
         self._resume_loop = resume_loop
         mode.enter()
-        while inline_jobs:
+        while direct_jobs:
             try:
-                job = inline_jobs.popleft()
+                job = direct_jobs.popleft()
             except IndexError:
                 break
             mode.calls += 1
@@ -307,13 +307,13 @@ class HandlerThreads:
             self._finished.append(job)
             self._wake_pipeline()
 
-    def _share_inline_jobs(self) -> None:
-        """After taking over the loop, move the jobs that `run_inline` has not started to the handler threads' queue."""
-        inline_jobs = self._inline_jobs
-        while inline_jobs:
+    def _share_direct_jobs(self) -> None:
+        """After taking over the loop, move the jobs that `run_directly` has not started to the handler threads' queue."""
+        direct_jobs = self._direct_jobs
+        while direct_jobs:
             try:
-                self._jobs.append(inline_jobs.popleft())
-            except IndexError:  # the inline thread took the last job
+                self._jobs.append(direct_jobs.popleft())
+            except IndexError:  # the previous thread took the last job
                 break
         if self._jobs:
             self._wake()
@@ -323,7 +323,7 @@ class HandlerThreads:
 
         Return this thread's next command.
         """
-        mode = self.inline_mode
+        mode = self.direct_mode
         last_calls = last_groups = -1
         checks = 0
         while mode.active:
@@ -333,7 +333,7 @@ class HandlerThreads:
                 calls, groups = mode.calls, mode.groups
                 checks = checks + 1 if groups == last_groups else 0
                 if (calls == last_calls or checks >= MAX_CHECKS_PER_GROUP) and mode.take_over():
-                    self._share_inline_jobs()
+                    self._share_direct_jobs()
                     assert self._resume_loop is not None
                     return ThreadCommand.END if self._resume_loop() else ThreadCommand.RUN_JOBS
                 last_calls, last_groups = calls, groups
@@ -343,6 +343,6 @@ class HandlerThreads:
                 with self._lock:
                     self._spare_threads += 1  # the command was not taken by a waiting thread, so restore the count
                 # Clear the flag before `active` is read again, so that no wakeup is lost. The command itself can be ignored,
-                # because the pipeline's thread runs the jobs while inline mode is active.
+                # because the pipeline's thread runs the jobs while direct mode is active.
                 self._waking = False
         return ThreadCommand.RUN_JOBS

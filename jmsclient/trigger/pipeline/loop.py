@@ -424,8 +424,8 @@ class Pipeline:
         )
         if parts.before_calls is not None:
             parts.before_calls(ready)
-        if executor.prefers_inline:
-            return executor.run_inline(ready, self._loop)
+        if executor.prefers_direct:
+            return executor.run_directly(ready, self._loop)
         if not executor.inline:
             executor.start(ready)
             return True

@@ -26,7 +26,7 @@ from jmsclient import clock
 from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import _takes_transaction
-from jmsclient.trigger.execution.threads import InlineMode
+from jmsclient.trigger.execution.threads import DirectMode
 from jmsclient.worker import loops
 from jmsclient_embedded.queues.consumer import BrokerConsumer
 from tests.scenarios.simulation.event_loop import EventLoop
@@ -116,7 +116,7 @@ def _install() -> None:
             subclass.__bases__ = (LibraryThread,)
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
     loops.PING_INTERVAL = 10.0  # and so would pings
-    InlineMode.__init__.__defaults__ = (_monotonic,)
+    DirectMode.__init__.__defaults__ = (_monotonic,)
     BrokerConsumer.__hash__ = lambda consumer: (
         consumer.owner.number
     )  # The broker iterates over sets of consumers, whose order would otherwise depend on memory addresses.

@@ -1,4 +1,4 @@
-"""Tests inline mode: fast handlers run on the pipeline thread, and another thread takes over the pipeline if a handler is slow
+"""Tests direct mode: fast handlers run on the pipeline thread, and another thread takes over the pipeline if a handler is slow
 (TR-62, TR-40).
 """
 
@@ -18,7 +18,7 @@ from jmsclient import Message, Worker
 from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.execution import threads as handler_threads
-from jmsclient.trigger.execution.threads import MIN_FAST_GROUPS, HandlerThreads, InlineMode
+from jmsclient.trigger.execution.threads import MIN_FAST_GROUPS, DirectMode, HandlerThreads
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -81,9 +81,9 @@ class GroupDispatcher:
                 self.ended.set()
                 return True
             self.remaining = len(group)
-            if not self.threads.inline_mode.active:
+            if not self.threads.direct_mode.active:
                 self.threads.start(group)  # type: ignore[arg-type]
-            elif not self.threads.run_inline(group, self._take_over):  # type: ignore[arg-type]
+            elif not self.threads.run_directly(group, self._take_over):  # type: ignore[arg-type]
                 return False
 
     def _execute(self, call: Any) -> None:
@@ -124,7 +124,7 @@ def test_calls_run_on_the_pipeline_thread_after_several_fast_groups_of_calls() -
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_another_thread_takes_over_the_pipeline_during_a_slow_inline_call() -> None:
+def test_another_thread_takes_over_the_pipeline_during_a_slow_direct_call() -> None:
     proceed, behind, later = threading.Event(), threading.Event(), threading.Event()
     slow = [*calls(1), lambda: _wait_for(proceed), behind.set]
     groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _wait_for(later), proceed.set]]
@@ -200,12 +200,12 @@ def test_replaced_pipeline_thread_exits_after_stop() -> None:
 
     threads = HandlerThreads("test", 2, chain_of(), deque(), lambda: None, is_adaptive=True)
     for _ in range(MIN_FAST_GROUPS):
-        threads.inline_mode.on_dispatched()
+        threads.direct_mode.on_dispatched()
         threads.on_all_finished()
     result: list[bool] = []
 
     def first() -> None:
-        result.append(threads.run_inline([lambda: _wait_for(proceed)], taken_over))  # type: ignore[list-item]
+        result.append(threads.run_directly([lambda: _wait_for(proceed)], taken_over))  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -218,7 +218,7 @@ def test_replaced_pipeline_thread_exits_after_stop() -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_delayed_handler_thread_does_not_take_calls_meant_to_run_inline() -> None:
+def test_delayed_handler_thread_does_not_take_calls_meant_to_run_directly() -> None:
     """If the late thread took a call, the concurrency limit would be exceeded and no thread would be free to watch the pipeline."""
     number, proceed, late = 2, threading.Event(), threading.Event()
     running, lock, max_running = [0], threading.Lock(), [0]
@@ -253,11 +253,11 @@ def test_delayed_handler_thread_does_not_take_calls_meant_to_run_inline() -> Non
     for _ in range(number):
         assert returned.acquire(timeout=LONG_TIMEOUT)
     for _ in range(MIN_FAST_GROUPS):
-        threads.inline_mode.on_dispatched()
+        threads.direct_mode.on_dispatched()
         threads.on_all_finished()
 
     def first() -> None:
-        assert not threads.run_inline([slow] * 5, take_over)  # type: ignore[list-item]
+        assert not threads.run_directly([slow] * 5, take_over)  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
@@ -318,7 +318,7 @@ def test_queued_calls_do_not_start_after_stop() -> None:
 def test_slow_group_of_calls_resets_the_count_of_fast_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "FAST_GROUP_SECONDS", 0.001)
     now = [0.0]
-    mode = InlineMode(lambda: now[0])
+    mode = DirectMode(lambda: now[0])
 
     def group(seconds: float) -> bool:
         mode.on_dispatched()
@@ -336,8 +336,8 @@ def test_slow_group_of_calls_resets_the_count_of_fast_groups(monkeypatch: pytest
     assert not mode.on_group_finished(), "no group was dispatched"
 
 
-def test_pipeline_can_be_taken_over_only_once_and_only_while_calls_run_inline() -> None:
-    mode = InlineMode()
+def test_pipeline_can_be_taken_over_only_once_and_only_while_calls_run_directly() -> None:
+    mode = DirectMode()
     assert not mode.take_over()
     mode.enter()
     assert mode.take_over()
@@ -365,11 +365,11 @@ def test_replaced_thread_wakes_pipeline_when_its_call_ends() -> None:
     wakes: list[bool] = []
 
     def another_runs_a_group(_: Any) -> None:
-        threads.inline_mode.take_over()
-        threads.inline_mode.running_thread = -1
+        threads.direct_mode.take_over()
+        threads.direct_mode.running_thread = -1
 
     threads = HandlerThreads("test", 2, chain_of(another_runs_a_group), deque(), lambda: wakes.append(True), is_adaptive=True)
-    assert not threads.run_inline([cast(Any, "one")], lambda: True)
+    assert not threads.run_directly([cast(Any, "one")], lambda: True)
     assert wakes == [True]
 
 
@@ -409,7 +409,7 @@ def book() -> Iterator[HangingHandler]:
 
 
 @pytest.mark.rule("TR-62")
-def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: ScriptedBackend, book: HangingHandler) -> None:
+def test_trigger_handles_other_messages_while_direct_handler_hangs(backend: ScriptedBackend, book: HangingHandler) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=4, prefetch=200)(book)
     with worker:
@@ -425,7 +425,7 @@ def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: Scri
 
 
 @pytest.mark.rule("TR-40")
-def test_lease_of_hung_inline_handler_is_renewed(
+def test_lease_of_hung_direct_handler_is_renewed(
     backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any, book: HangingHandler
 ) -> None:
     worker = with_manual_clock(Worker(backend.url, history=lease_history))
@@ -439,7 +439,7 @@ def test_lease_of_hung_inline_handler_is_renewed(
         wait_until(lambda: lease_history.lookup(Q, book.hung).state is State.COMPLETED)
 
 
-def test_stop_returns_after_grace_period_despite_hung_inline_handler(backend: ScriptedBackend, book: HangingHandler) -> None:
+def test_stop_returns_after_grace_period_despite_hung_direct_handler(backend: ScriptedBackend, book: HangingHandler) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=2, prefetch=200)(book)
     worker.start()
@@ -458,7 +458,7 @@ def test_stop_returns_after_grace_period_despite_hung_inline_handler(backend: Sc
 
 
 @pytest.mark.rule("TR-59")
-def test_inline_handler_can_wait_for_its_trigger_to_suspend(backend: ScriptedBackend) -> None:
+def test_direct_handler_can_wait_for_its_trigger_to_suspend(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     disabled = threading.Event()
 
@@ -491,8 +491,8 @@ def test_messages_arriving_singly_run_on_handler_threads(backend: ScriptedBacken
         for index in range(3 * MIN_FAST_GROUPS):
             backend.deliver(Q, [str(index)])
             wait_until(lambda index=index: worker.triggers[Q].pipeline.counters.completed == index + 1)
-            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.prefers_inline)
-            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._fast_groups)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.prefers_direct)
+            wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.direct_mode._fast_groups)
     assert all("-handler-" in name for name in names)
 
 
