@@ -62,7 +62,7 @@ def suspend(names: tuple[str, ...], *, everything: bool, control: str) -> None:
 @control_option
 @ignored_yes_option
 def resume(names: tuple[str, ...], *, everything: bool, control: str) -> None:
-    """Resume fetching messages. A trigger suspended by a history outage resumes only when the history recovers."""
+    """Resume a suspended or disabled trigger. A trigger suspended by a history outage resumes only when the history recovers."""
     _change_state("resume", names, everything, control)
 
 

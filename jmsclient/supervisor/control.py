@@ -20,7 +20,6 @@ from jmsclient.worker.control import TriggerRequest
 from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.status import OperatorRequest
 
-_COMMANDS_BY_ACTION = {"suspend": ["suspend"], "resume": ["enable", "resume"], "free": []}
 TriggerSummary = dict[str, Any]
 """A trigger's state and counters, in the format that `worker.control` returns."""
 
@@ -29,8 +28,7 @@ def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> 
     """Record the request in each slot that runs its trigger, so that it applies to restarted children. Return an empty response."""
     for slot in slots:
         if request["trigger"] in slot.assignment.triggers:
-            for verb in _COMMANDS_BY_ACTION[request["act"]]:
-                slot.remember(verb, [request["trigger"]])
+            slot.remember(request["act"], [request["trigger"]])
     return {}
 
 

@@ -28,6 +28,7 @@ Later, that code may have a temporary cause such as a full disk, so the child is
 _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
     ("enabled", "suspend"): "suspended",
     ("suspended", "resume"): "enabled",
+    ("disabled", "resume"): "enabled",
     ("enabled", "disable"): "disabled",
     ("suspended", "disable"): "disabled",
     ("disabled", "enable"): "enabled",

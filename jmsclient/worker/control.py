@@ -14,6 +14,7 @@ from jmsclient.exporters.totals import HasTriggers
 from jmsclient.options import check_seconds
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
+from jmsclient.worker.status import apply_command
 from jmsclient.worker.trigger_names import match_trigger
 
 VERBS = {"suspend": "suspended", "resume": "enabled", "disable": "disabled", "enable": "enabled"}
@@ -80,16 +81,9 @@ def handle_request(worker: HasTriggers, message: Any) -> dict[str, Any]:
     chosen = [triggers[name] for name in request.triggers]
     if request.do != "list":
         for trigger in chosen:
-            _change_state(trigger, request)
+            apply_command(trigger, request.do, request.by, grace=request.grace)
         _wait_for_state(chosen, VERBS[request.do])
     return {"triggers": [_summary(trigger) for trigger in chosen]}
-
-
-def _change_state(trigger: RunningTrigger, request: TriggerRequest) -> None:
-    if request.do == "disable":
-        trigger.disable(request.grace, request.by)
-    else:
-        getattr(trigger, request.do)(request.by)
 
 
 def _wait_for_state(triggers: list[RunningTrigger], state: str) -> None:

@@ -6,7 +6,7 @@ may request it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Literal, NotRequired, Protocol, TypedDict
 
 from jmsclient.clock import monotonic
@@ -108,16 +108,22 @@ def status_of(run: ReportingRun) -> ProcessStatus:
 
 def apply_request(run: ReportingRun, request: OperatorRequest) -> None:
     """Apply an operator's request if the worker runs the trigger. May block for seconds, and raise the errors of `enable`."""
-    trigger, actor = run.triggers.get(request["trigger"]), f"user {request['by']}"
-    if trigger is None:
-        return
-    if request["act"] == "suspend":
-        trigger.suspend(actor)
-    elif request["act"] == "resume":
+    if (trigger := run.triggers.get(request["trigger"])) is not None:
+        apply_command(trigger, request["act"], f"user {request['by']}", tokens=request.get("tokens", ()))
+
+
+def apply_command(trigger: RunningTrigger, command: str, actor: str, *, grace: float = 3.0, tokens: Collection[str] = ()) -> None:
+    """Apply a command from the console or the control socket. "resume" also enables a disabled trigger."""
+    if command == "enable" or (command == "resume" and trigger.state == "disabled"):
         trigger.enable(actor)
+    if command == "resume":
         trigger.resume(actor)
-    elif request["act"] == "free":
-        trigger.free(request["tokens"], actor)
+    elif command == "suspend":
+        trigger.suspend(actor)
+    elif command == "disable":
+        trigger.disable(grace, actor)
+    elif command == "free":
+        trigger.free(tokens, actor)
 
 
 def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:

@@ -17,7 +17,7 @@ from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.events import Event, subscribe
 from jmsclient.options import WorkerOptions
 from jmsclient.testing import ScriptedBackend
-from jmsclient.worker.control import send_request
+from jmsclient.worker.control import handle_request, send_request
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
@@ -80,6 +80,18 @@ def test_commands_change_trigger_state_and_events_name_the_actor(backend: Script
         ("disabled", "bill", "bob"),
         ("enabled", "bill", "bob"),
     ]
+
+
+def test_resume_enables_a_disabled_trigger(backend: ScriptedBackend) -> None:
+    worker = Worker(backend.url)
+
+    @worker.trigger(Q)
+    def book(body: str) -> None: ...
+
+    with worker:
+        worker.triggers[Q].disable(0.0)
+        (resumed,) = handle_request(worker, {"do": "resume", "triggers": [Q], "by": "ada"})["triggers"]
+        assert (resumed["state"], resumed["running"]) == ("enabled", True)
 
 
 def test_invalid_commands_return_descriptive_errors(backend: ScriptedBackend, control: Path) -> None:
