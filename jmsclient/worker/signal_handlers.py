@@ -90,6 +90,13 @@ class RaisingSignalHandlers(StopSignalHandlers):
         super().__init__()
         self._blocks_loop = blocks_loop
 
+    @classmethod
+    def after_interrupt(cls) -> Self:
+        """Return handlers that count a Ctrl-C which Python has just raised as the first request."""
+        handlers = cls(blocks_loop=False)
+        handlers._received, handlers._received_at = 1, SYSTEM_CLOCK.monotonic()
+        return handlers
+
     def _signals(self) -> Iterable[signal.Signals]:
         return filter(self._may_replace, STOP_SIGNALS) if threading.current_thread() is threading.main_thread() else ()
 

@@ -16,7 +16,7 @@ import threading
 import warnings
 from _thread import get_ident
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from types import EllipsisType, TracebackType
 from typing import Any, Self, SupportsFloat, Unpack
@@ -312,7 +312,8 @@ class Worker:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self.stop()
+        with RaisingSignalHandlers.after_interrupt() if isinstance(error, KeyboardInterrupt) else nullcontext():
+            self.stop()
 
     # -- in an asyncio application ----------------------------------------------------------------------------------
 

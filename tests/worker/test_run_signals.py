@@ -100,6 +100,25 @@ def test_signals_that_arrive_together_are_one_request(monkeypatch, echo):
             signal.raise_signal(signal.SIGTERM)
 
 
+@pytest.mark.parametrize("echo", [signal.SIGTERM, signal.SIGINT])
+def test_echo_of_a_ctrl_c_does_not_interrupt_the_end_of_a_with_block(monkeypatch, echo):
+    monkeypatch.setattr(signal_handlers, "SIGNAL_ECHO", TIMEOUT)
+    worker, reports = Worker(f"embedded:{uuid4().hex}", history="memory:"), []
+    worker.trigger("orders")(lambda: None)
+    stop = worker.stop
+
+    def stop_after_echo():
+        assert signal.getsignal(echo) != signal.SIG_DFL  # which would end the test run
+        signal.raise_signal(echo)
+        reports.append(stop())
+
+    monkeypatch.setattr(worker, "stop", stop_after_echo)
+    with pytest.raises(KeyboardInterrupt), worker:
+        signal.raise_signal(signal.SIGINT)
+    assert [report.clean for report in reports] == [True]
+    assert (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)) == (signal.SIG_DFL, signal.default_int_handler)
+
+
 def test_run_works_outside_the_main_thread():
     worker = Worker(f"embedded:{uuid4().hex}", history="memory:")
     worker.trigger("orders")(lambda: None)
