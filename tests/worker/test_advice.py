@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, TransientError, Worker
@@ -10,6 +11,10 @@ from jmsclient import ConfigurationError, Delivery, TransientError, Worker
 
 @dataclass
 class Invoice:
+    order: int
+
+
+class Receipt(msgspec.Struct):
     order: int
 
 
@@ -79,7 +84,9 @@ def test_generator_is_told_how_to_send():
         Worker().trigger("orders")(book)
 
 
-@pytest.mark.parametrize(("result", "warnings"), [({"order": 17}, 1), (Invoice(17), 1), (True, 0)])
+@pytest.mark.parametrize(
+    ("result", "warnings"), [({"order": 17}, 1), (Invoice(17), 1), (Receipt(17), 1), (("invoices", {"order": 17}), 1), (True, 0)]
+)
 @pytest.mark.parametrize("settings", [{}, {"timeout": 30}])
 @pytest.mark.parametrize("is_async", [False, True])
 def test_returned_message_gets_one_warning(jms, caplog, request, result, warnings, settings, is_async):

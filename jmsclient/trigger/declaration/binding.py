@@ -41,7 +41,8 @@ Argument = Callable[[Message, Delivery], Any]
 INJECTING_FRAMEWORKS = ("fastapi.", "fast_depends.", "faststream.")
 """The packages whose markers, such as `Depends`, are no usable defaults, because only their framework replaces them."""
 SEND_ADVICE = "To send a result, take a Delivery parameter and call delivery.send(destination, body) or delivery.reply(body)"
-_BODY_TYPES = (dict, list, str, bytes, Message)
+_BODY_TYPES = (dict, list, tuple, str, bytes, Message)
+_MODEL_ATTRIBUTES = ("__dataclass_fields__", "model_dump", "__struct_fields__")
 CONTEXT_NAME = re.compile(r"\b(Message|Delivery|HistoryTransaction)\b")
 STYLE_REQUIREMENTS: dict[TransactionStyle, str] = {
     "plain": "on an AsyncEngine, a HistoryTransaction requires `async def`, also for any decorator; or pass SqlHistory an Engine",
@@ -202,7 +203,7 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
 def warn_of_result(function: Callable[..., Any], result: object) -> None:
     """Log once per handler that its result is dropped, if the result looks like a message that it meant to send."""
     kind = type(result)
-    if issubclass(kind, _BODY_TYPES) or hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_dump"):
+    if issubclass(kind, _BODY_TYPES) or any(hasattr(kind, name) for name in _MODEL_ATTRIBUTES):
         _warn_of_result(_name(function), kind.__name__)
 
 
