@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Literal
 
 import jpype
@@ -64,6 +65,9 @@ class JvmSession(TransportSession):
 
     def _create_receiver(self, spec: ReceiverSpec, sink: Sink) -> PollingReceiver:
         context = self._context
+        # Consumers that prefetch would take each other's messages, and some brokers count a delivery each time that one is closed.
+        if context.prefetches and not context.profile.prefetch_is_off_by_default:
+            spec = replace(spec, concurrency=1)
         if spec.kind == "browse":
             return BrowsingReceiver(context, spec, sink)
         if self._transaction is not None:

@@ -47,6 +47,8 @@ class Profile:
     """Whether the client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
     """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
+    prefetch_is_off_by_default: ClassVar[bool] = False
+    """Whether `receive` prefetches only if an administrator has turned that on, in a setting that `prefetches` cannot read."""
     knows_delivery_limits: ClassVar[bool] = False
     """Whether the profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None

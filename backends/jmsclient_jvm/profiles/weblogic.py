@@ -29,6 +29,7 @@ class WebLogicProfile(Profile):
 
     schemes = tuple(_PORTS)
     packages = ("weblogic.",)
+    prefetch_is_off_by_default = True
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes to `_received`
