@@ -8,6 +8,7 @@ import pytest
 
 from jmsclient import Delivery, Message, Retry, TransientError, Worker
 from jmsclient.history import open_history
+from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
@@ -222,3 +223,20 @@ def test_trigger_gives_up_receiving_ahead_if_another_lacks_sessions(manager, his
         for _ in range(4):
             put("LATE", "order")
         barrier.wait(30)
+
+
+@pytest.mark.rule("IF-46")
+@pytest.mark.parametrize(("url", "is_parallel"), [(URL, True), ("jvm:?factory=IbmMqDouble&profile=none", False)])
+def test_client_that_may_prefetch_receives_on_one_session_at_a_time(manager, monkeypatch, url, is_parallel):
+    """Prefetching consumers would take each other's messages, and some brokers count a delivery whenever one of them is closed."""
+    worker, done, opened, open_receiver = Worker(url), [], [], ConcurrentReceiver.open
+    monkeypatch.setattr(ConcurrentReceiver, "open", lambda receiver: opened.append(open_receiver(receiver)))
+
+    @worker.trigger("ORDERS", concurrency=4)
+    def book(order: str):
+        done.append(order)
+
+    fill(8)
+    with worker:
+        wait_until(lambda: len(done) == 8)
+    assert bool(opened) == is_parallel
