@@ -212,6 +212,8 @@ class Disposal:
         The message stays unsettled between attempts, because the broker may delete it after too many redeliveries."""
         item.dead_lettering = True
         destinations, delay = list(destinations), SEND_RETRY_DELAY
+        # Without a claim, only a higher delivery count keeps a message whose run is in doubt from being New after a stop.
+        outcome_at_stop = RETRY if reason.startswith(IN_DOUBT) and item.arrival.handed_over and not item.claimed else RELEASE
         while (refusal := (yield from self._attempt_send(item, destinations, reason, error))) is not None:
             is_taken = item.is_taken and not self._declaration.transacted
             if (_is_permanent(refusal) or is_taken) and (self._declaration.durable or (self._may_reject() and not is_taken)):
@@ -222,14 +224,14 @@ class Disposal:
             text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a send succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
             if self._stop_flags.stopping:
-                return Redeliver(RELEASE)
+                return Redeliver(outcome_at_stop)
             will_be_redelivered = (
                 isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
             )
             if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the send
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._stop_flags.detached and not is_taken):
-                return Redeliver(RELEASE)
+                return Redeliver(outcome_at_stop)
             delay = next_delay(delay, SEND_RETRY_DELAY, MAX_SEND_DELAY)
         return None
 
