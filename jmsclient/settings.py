@@ -229,6 +229,7 @@ def read_file(path: Path) -> dict[str, Any]:
     try:
         table = tomllib.loads(text)
         repr(table)  # Raises ValueError now if a hexadecimal number is too long for Python to convert to decimal text.
+        _check_depth(table)
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(f"the settings file {str(path)!r} is not valid TOML: {error}") from None
     except (ValueError, RecursionError):
@@ -236,8 +237,17 @@ def read_file(path: Path) -> dict[str, Any]:
             f"the settings file {str(path)!r} has a number that is too long, or is nested too deeply"
         ) from None
     if path.name == "pyproject.toml":
-        table = table.get("tool", {}).get("jmsclient", {})
+        for key, name in (("tool", "tool"), ("jmsclient", "tool.jmsclient")):
+            if not isinstance(table := table.get(key, {}), dict):
+                raise ConfigurationError(f"{name} in {path} is not a table: write the settings below [tool.jmsclient]")
     return table
+
+
+def _check_depth(table: Mapping[str, object]) -> None:
+    """Raise RecursionError now if the tables are too deep to flatten. Since Python 3.12, `repr` has a higher limit."""
+    for value in table.values():
+        if isinstance(value, dict):
+            _check_depth(value)
 
 
 def _values_of(path: Path) -> dict[str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from jmsclient.errors import ConfigurationError
+from jmsclient.transport.redaction import parameter_label
 from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.errors import MissingRequirementError
 
@@ -53,7 +54,8 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
     for name in parameters:
         if name not in PARAMETERS and not name.startswith(("set.", "jndi.")):
             advice = f"use {', '.join(PARAMETERS)}, set.PROPERTY or jndi.PROPERTY"
-            raise ConfigurationError(f"unknown URL parameter {name!r}; {_TLS_ADVICE if _TLS_NAME.search(name) else advice}")
+            label = parameter_label(name, parameters)
+            raise ConfigurationError(f"unknown URL parameter {label}; {_TLS_ADVICE if _TLS_NAME.search(name) else advice}")
     if not parameters.get("factory"):
         raise ConfigurationError("the URL names no connection factory; add factory= with a class, a JNDI name or module:function")
     obeys_defreada(parameters)  # refuse a bad value now, although only IBM MQ's profile reads it
@@ -89,6 +91,8 @@ def split_classpath(text: str) -> list[str]:
 
 def expand_classpath(text: str) -> tuple[str, ...]:
     """Return absolute paths. A folder stands for itself and its jars. Raises ConfigurationError if an entry matches nothing."""
+    if "\0" in text:
+        raise ConfigurationError("the classpath contains a NUL character; give the provider's client jars or their folder")
     paths: list[str] = []
     for entry in map(os.path.expanduser, split_classpath(text)):
         if os.path.exists(entry):

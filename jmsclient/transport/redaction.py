@@ -7,6 +7,8 @@ everything from the first unrecognised part on is hidden.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from itertools import takewhile
 
 HIDDEN = "***"
 HOST_NAME = re.compile(r"[\w.-]*|[0-9A-Fa-f:.]+(?:%[\w.-]+)?")
@@ -20,6 +22,7 @@ _PATH = re.compile(r"(?:[A-Za-z]:[/\\])?[\w ./\\~@%+-]*")
 _VALUE = re.compile(r"(?:[A-Za-z]:[/\\])?[\w./\\~%+,()-]*")
 _USER = re.compile(r"[\w.%-]*")
 _MISPLACED_PARAMETER = re.compile(r"[;?]\s*\w[\w. ]*=|[,&\s][\w.]*(?:pass|pwd|secret|token|key)\w*\s*=", re.IGNORECASE)
+_SECRET_NAME = re.compile(r"pass|pwd|secret|token|credentials", re.IGNORECASE)
 _HARMLESS_PARAMETERS = frozenset({
     "application_name", "attach", "ca_file", "capabilities", "cert_file", "confirm", "connect_timeout", "db", "dbname", "declare",
     "drain_timeout", "host", "idle_timeout", "initial_reconnect_delay", "insecure_plain", "key_file", "max_frame_bytes",
@@ -46,6 +49,13 @@ def has_misplaced_parameter(value: str) -> bool:
     Parsers refuse such a URL, because drivers and servers would repeat the whole part in their errors.
     """
     return _MISPLACED_PARAMETER.search(value) is not None
+
+
+def parameter_label(name: str, names: Iterable[str]) -> str:
+    """Quote an unknown parameter's name for an error, unless it follows a secret in `names` and so may be the rest of it."""
+    if any(map(_SECRET_NAME.search, takewhile(lambda other: other != name, names))):
+        return "(not shown, because it follows a password; write & in a password as %26)"
+    return repr(name)
 
 
 def _redact_url(url: str, details: bool) -> str:

@@ -25,7 +25,7 @@ from jmsclient.transport.failover import (
     parse_reconnect_policy,
     split_failover,
 )
-from jmsclient.transport.redaction import has_misplaced_parameter
+from jmsclient.transport.redaction import has_misplaced_parameter, parameter_label
 from jmsclient.transport.url_forms import ALIASES, advice_for, as_url
 from jmsclient.url_parameters import UrlParameters
 
@@ -46,6 +46,7 @@ _ENCODING_ERROR = (
     "the host, such as @ as %40, / as %2F, # as %23, ? as %3F, % as %25, a space as %20"
 )
 _SEPARATOR_ERROR = "the URL has a parameter after a wrong separator; write scheme://user:password@host:port?name=value&name=value"
+_STRAY_SCHEME = "unknown-scheme"
 _registered: dict[str, Backend] = {}
 _redirected: dict[str, str] = {}
 
@@ -82,6 +83,8 @@ def find_backend(scheme: str) -> Backend:
     """Return the backend for a scheme. Raises ConfigurationError, which names the available schemes or the package to reinstall."""
     if scheme in _registered:
         return _registered[scheme]
+    if scheme == _STRAY_SCHEME:
+        raise ConfigurationError("the failover URL has an entry with an unknown scheme; write a comma in a password as %2C")
     installed = {entry_point.name: entry_point for entry_point in entry_points(group=_ENTRY_POINT_GROUP)}
     name = _BACKEND_BY_NETWORK_SCHEME.get(scheme, scheme)
     if name in installed:
@@ -189,6 +192,7 @@ def parse_failover_urls(
     if not is_failover(url):
         return single_broker(parse_endpoint(url))
     urls, query = split_failover(url)
+    urls[1:] = map(_hide_stray_entry, urls[1:])
     parameters = _parameters(SCHEME, query)
     if UrlParameters(parameters, hide_values=True).boolean("randomize", default=False):
         random.shuffle(urls)
@@ -239,6 +243,16 @@ def uses_java(urls: FailoverUrls) -> bool:
     return any(_BACKEND_BY_NETWORK_SCHEME.get(endpoint.scheme) == "jvm" for endpoint in urls.endpoints)
 
 
+def _hide_stray_entry(url: str) -> str:
+    """Replace an entry of a failover URL that no backend serves, if it may be the rest of a password that contains a comma."""
+    scheme, colon, _ = url.lower().partition(":")
+    known = [*_registered, *_BACKEND_BY_NETWORK_SCHEME, *ALIASES]
+    if not colon or not _SCHEME.fullmatch(scheme) or scheme in known or advice_for(scheme):
+        return url
+    known += entry_points(group=_ENTRY_POINT_GROUP).names
+    return url if get_close_matches(scheme, known, 1, 0.7) else f"{_STRAY_SCHEME}:"
+
+
 def _decoded(text: str) -> str:
     try:
         return unquote(text, errors="strict")
@@ -258,7 +272,7 @@ def _parameters(scheme: str, query: str) -> dict[str, str]:
         if not name.lower().endswith(("password", "credentials")) and has_misplaced_parameter(value):
             raise ConfigurationError(_SEPARATOR_ERROR)
         if name in parameters:
-            raise ConfigurationError(f"the {scheme}: URL gives its parameter {name!r} twice")
+            raise ConfigurationError(f"the {scheme}: URL gives its parameter {parameter_label(name, parameters)} twice")
         parameters[name] = _decoded(value)
     return parameters
 

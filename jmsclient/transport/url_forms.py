@@ -6,6 +6,7 @@ import re
 from urllib.parse import quote
 
 from jmsclient.errors import ConfigurationError
+from jmsclient.transport.credentials import check_text
 
 ALIASES = {"amqp+ssl": "amqps", "amqp+nio": "amqp", "amqp+nio+ssl": "amqps", "pyamqp": "amqp"}
 _SERVICE_BUS_FORMAT = "Endpoint=sb://HOST/;SharedAccessKeyName=NAME;SharedAccessKey=KEY"
@@ -41,6 +42,7 @@ def as_url(text: str) -> str:
 
 
 def _service_bus_url(text: str) -> str:
+    check_text("the connection string", text)
     pairs = (part.partition("=") for part in text.split(";"))
     fields = {name.strip().lower(): value.strip() for name, _, value in pairs}
     host = re.fullmatch(r"(?i)(?:sb|amqps)://([\w.-]+(?::\d+)?)/?", fields["endpoint"])

@@ -13,7 +13,7 @@ from urllib.parse import unquote
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
 from jmsclient.transport.redaction import HOST_NAME
-from jmsclient.url_parameters import UrlParameters
+from jmsclient.url_parameters import UrlParameters, parse_integer
 
 PORTS: Final = {"amqp": 5672, "amqps": 5671}
 MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN", "ANONYMOUS")
@@ -180,9 +180,10 @@ def _authority(endpoint: Endpoint) -> tuple[str, int]:
             raise ConfigurationError(f"write an IPv6 address in brackets: {scheme}://[::1]:5672")
     if not host or not HOST_NAME.fullmatch(host):
         raise ConfigurationError(f"write the URL as {scheme}://host:port")
-    if port and not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+    number = parse_integer(port) or 0
+    if port and not (port.isascii() and port.isdigit() and 0 < number < 65536):
         raise ConfigurationError(f"the port of the {scheme}: URL: expected a number from 1 to 65535")
-    return host, int(port) if port else PORTS[scheme]
+    return host, number or PORTS[scheme]
 
 
 def _mechanisms(value: str | None) -> tuple[str, ...]:

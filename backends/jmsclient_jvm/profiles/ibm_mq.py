@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -266,7 +267,9 @@ def _full_name(destination: Destination) -> str:
 
 
 def _existing_file(path: Path) -> Path:
-    path = path.expanduser().absolute()
-    if not path.is_file():
+    with suppress(RuntimeError, ValueError):  # an unknown user, or an illegal character
+        path = path.expanduser()
+    path = path.absolute()
+    if not os.path.isfile(path):  # unlike `Path.is_file`, this does not raise for a name that is too long
         raise ConfigurationError(f"the file {str(path)!r} does not exist; correct ccdt= or bindings= in the URL")
     return path

@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit, urlunsplit
 
 from redis.backoff import NoBackoff
 from redis.connection import Connection, SSLConnection, parse_url
+from redis.exceptions import RedisError
 from redis.retry import Retry
 
 from jmsclient.errors import ConfigurationError
@@ -88,7 +89,7 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
         return _parse(url, scheme, kind, operation_timeout)
     except ConfigurationError:
         raise
-    except (ValueError, TypeError, IndexError):  # the error's text may contain part of the password
+    except (ValueError, TypeError, IndexError, OverflowError, MemoryError):  # the error's text may contain part of the password
         name = url.partition(":")[0]
         forms = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}
         expected_address = forms.get(kind, "HOST")
@@ -167,12 +168,16 @@ def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy, bool]:
 def _with_enforced_settings(settings: dict[str, Any], operation_timeout: float) -> dict[str, Any]:
     for name in ("socket_timeout", "socket_connect_timeout"):
         settings[name] = min(float(settings.get(name, operation_timeout)), operation_timeout)
+        if not settings[name] >= 0:
+            raise ConfigurationError(f"the Redis history's {name}: expected a positive number of seconds")
     settings.pop("retry_on_timeout", None)
     return {**settings, "retry": Retry(NoBackoff(), 0), "decode_responses": False, "protocol": 2}
 
 
 def _validate_settings(settings: dict[str, Any]) -> None:
     """Check that redis-py accepts the options, by creating a connection object without connecting it."""
+    if settings.get("max_connections", 0) < 0:
+        raise ConfigurationError("the Redis history's max_connections: expected a positive whole number")
     connection_class = settings.get("connection_class", Connection)
     options = {name: value for name, value in settings.items() if name not in ("connection_class", "max_connections")}
     assert issubclass(connection_class, Connection | SSLConnection) or connection_class.__name__ == "UnixDomainSocketConnection"
@@ -182,6 +187,11 @@ def _validate_settings(settings: dict[str, Any]) -> None:
         raise ConfigurationError(
             "the Redis history's URL has an unknown option; expected compact, confirm, sentinel_username, sentinel_password "
             "or one of redis-py's, with passwords percent-encoded"
+        ) from None
+    except (RedisError, AttributeError):  # the text may quote a value
+        raise ConfigurationError(
+            "the Redis history's URL has an option that redis-py refuses; ssl_cert_reqs must be none, optional or required, "
+            "and options that take an object, such as credential_provider, need RedisHistory(client)"
         ) from None
 
 
