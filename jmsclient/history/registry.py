@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
@@ -15,6 +16,7 @@ from jmsclient.clock import Duration, to_seconds
 from jmsclient.errors import ConfigurationError, StoreError, StoreFormatError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
 from jmsclient.options import check_key_part
+from jmsclient.system.sqlite_files import SQLITE_ERRORS, is_damage
 from jmsclient.transport.credentials import check_text
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, redact
 from jmsclient.transport.url_objects import Url, url_text
@@ -103,11 +105,11 @@ def _open_sqlite(location: str, namespace: str, operation_timeout: float) -> Doc
     from jmsclient.history.sql.sqlite import SqliteHistory
 
     path = location.removeprefix("//")
-    if not path or path == ":memory:" or "\0" in path or (_has_credentials(path) and not Path(path).exists()):
+    if not path or path == ":memory:" or "\0" in path or (_has_credentials(path) and not os.path.exists(path)):
         raise ConfigurationError(
             f"history {redact('sqlite:' + location)!r}: expected sqlite:PATH with the path of a file, or memory:"
         )
-    if re.search(r"[?&]compact=", path) and not Path(path).exists():  # the option would name a new, empty file
+    if re.search(r"[?&]compact=", path) and not os.path.exists(path):  # the option would name a new, empty file
         raise ConfigurationError(f"history {redact('sqlite:' + location)!r}: only a Redis history takes compact=; remove it")
     try:
         return SqliteHistory(path, namespace=namespace, operation_timeout=operation_timeout)
@@ -128,10 +130,20 @@ def relative_path_advice(url: str) -> str:
 
 
 def _has_history_tables(path: Path) -> bool:
-    """Return whether a file is an application's database in which a `SqlHistory` has its tables."""
-    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as connection:
-        return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'jmsclient_entries'").fetchall())
-    return False
+    """Return whether a file is an application's database in which a `SqlHistory` has its tables. Raises StoreFormatError."""
+    from jmsclient.history.sql.sqlite.file import KIND
+
+    # Without `immutable`, SQLite would leave -wal and -shm files beside another program's database.
+    is_in_use = any(os.path.exists(f"{os.path.realpath(path)}-{suffix}") for suffix in ("wal", "journal"))
+    try:
+        with closing(
+            sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro{'' if is_in_use else '&immutable=1'}", uri=True)
+        ) as connection:
+            return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'jmsclient_entries'").fetchall())
+    except SQLITE_ERRORS as error:
+        if is_damage(error):
+            raise KIND.open_error(path, error) from error
+        return False
 
 
 def _open_application_sqlite(path: Path, namespace: str, operation_timeout: float) -> DocumentHistory:

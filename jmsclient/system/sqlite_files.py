@@ -10,13 +10,15 @@ import os
 import sqlite3
 import stat
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from jmsclient.errors import StoreError, StoreFormatError
 
 HEADER_SIZE = 100
+SQLITE_ERRORS = (sqlite3.Error, UnicodeDecodeError)
+"""The errors of a statement. Python cannot decode SQLite's error message if it quotes a damaged schema."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -33,6 +35,12 @@ class DatabaseKind:
 
     def check_file(self, path: Path) -> None:
         """Check that `path` can hold a file of this kind, without modifying it. Raises StoreError or StoreFormatError."""
+        try:
+            self._check_file(path)
+        except OSError as error:  # for example, the name is too long
+            raise self.open_error(path, error) from error
+
+    def _check_file(self, path: Path) -> None:
         label = f"{self.name} {str(path)!r}"
         folder = path.parent
         if not folder.is_dir():
@@ -46,10 +54,10 @@ class DatabaseKind:
             return
         try:
             application, version = _read_header(path)
-        except sqlite3.DatabaseError as error:
+        except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
             if not os.access(path, os.R_OK):
                 raise StoreError(f"{label} cannot be read: {error}") from error
-            if _result_code(error) == sqlite3.SQLITE_CORRUPT or Path(f"{path}-journal").exists():
+            if is_damage(error) or Path(f"{path}-journal").exists():
                 return  # A write may be unfinished. The caller checks the format after SQLite has locked and recovered the file.
             raise StoreFormatError(f"{label} is not an SQLite file ({error}) and was not modified; check the path") from error
         self.check_format(path, application, version)
@@ -57,9 +65,10 @@ class DatabaseKind:
     def open_error(self, path: Path, error: Exception) -> StoreError:
         """Build the error for a file that SQLite or the system failed to open."""
         label = f"{self.name} {str(path)!r}"
-        if _result_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+        if is_damage(error) or _result_code(error) in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+            reason = "its schema is damaged" if isinstance(error, UnicodeDecodeError) else error
             return StoreFormatError(
-                f"{label} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
+                f"{label} cannot be opened: {reason}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
                 "beside it; otherwise run the sqlite3 shell's .recover on a copy"
             )
         return StoreError(f"{label} cannot be opened: {error}; keep its files, fix the cause and try again")
@@ -73,13 +82,13 @@ class DatabaseKind:
         if not connection.execute("SELECT count(*) FROM sqlite_master WHERE name = 'last_name'").fetchone()[0]:
             return
         for name, inode in connection.execute("SELECT path, inode FROM last_name").fetchall():
-            other = Path(os.fsdecode(name))
-            # A copy of the file has another inode, and does not need the original's log.
-            if inode == _inode(path) and _has_orphaned_wal(other, path):
-                raise StoreError(
-                    f"{self.name} {str(path)!r} was previously opened as {str(other)!r}, and its latest writes are "
-                    f"in {str(wal_path(other))!r}: open it by that name, renaming it back if necessary"
-                )
+            with suppress(TypeError, ValueError):  # a damaged name leads to no log, and `record_name` replaces it
+                # A copy of the file has another inode, and does not need the original's log.
+                if inode == _inode(path) and _has_orphaned_wal(other := Path(os.fsdecode(name)), path):
+                    raise StoreError(
+                        f"{self.name} {str(path)!r} was previously opened as {str(other)!r}, and its latest writes are "
+                        f"in {str(wal_path(other))!r}: open it by that name, renaming it back if necessary"
+                    )
 
     def check_format(self, path: Path, application: int, version: int) -> None:
         """Refuse another program's database and a newer format. Raises StoreFormatError."""
@@ -91,6 +100,18 @@ class DatabaseKind:
                 f"{label} has format {version}, but this version of jmsclient supports formats up to {self.format}; "
                 "use a newer jmsclient"
             )
+
+
+def damage_error(text: str) -> sqlite3.DatabaseError:
+    """Return SQLite's error for a damaged file, for damage that SQLite itself cannot detect."""
+    error = sqlite3.DatabaseError(text)
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_CORRUPT, "SQLITE_CORRUPT"
+    return error
+
+
+def is_damage(error: Exception) -> bool:
+    """Return whether one of `SQLITE_ERRORS` means that the file is damaged."""
+    return isinstance(error, UnicodeDecodeError) or _result_code(error) == sqlite3.SQLITE_CORRUPT
 
 
 def _result_code(error: Exception) -> int:

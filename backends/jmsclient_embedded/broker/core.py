@@ -18,7 +18,7 @@ from threading import get_ident
 from jmsclient.clock import Clock, Wakeup
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.destination import display_name
-from jmsclient.errors import ConnectionLostError
+from jmsclient.errors import ConnectionLostError, StoreFormatError
 from jmsclient.events import emit, logger_of
 from jmsclient.message import Content, Texts
 from jmsclient.transport.contract import Arrival, Outcome
@@ -128,7 +128,10 @@ class Broker:
             run_pending=self._run_pending,
         )
         if store is not None:
-            self._load(store)
+            try:
+                self._load(store)
+            except (ValueError, TypeError, LookupError, OverflowError) as error:  # such as an invalid name, selector or header
+                raise StoreFormatError(f"store {str(store.path)!r} has a damaged definition or message: {error}") from error
         self.executor.start()
         self.store_writer.start(self.executor, name or "default")
 

@@ -18,13 +18,23 @@ from jmsclient.errors import MessageFormatError, StoreError, StoreFormatError
 from jmsclient.message import Content
 from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
-from jmsclient.system.sqlite_files import ReplacementDetector, make_durable, never_close, record_name, wal_path
+from jmsclient.system.sqlite_files import (
+    SQLITE_ERRORS,
+    ReplacementDetector,
+    damage_error,
+    make_durable,
+    never_close,
+    record_name,
+    wal_path,
+)
 from jmsclient_embedded.settings import REDELIVERY_LIMIT
 from jmsclient_embedded.store import rows
 from jmsclient_embedded.store.changes import Changes, Definition
 from jmsclient_embedded.store.delivery_journal import DeliveryJournal
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT, KIND, LOCK_TIMEOUT, StoreLock, lock_database
 
+_MAX_NUMBER = 1 << 62  # leaves room to count on within SQLite's 64 bits
+_MESSAGE_COLUMNS = 8
 _SCHEMA = """
 BEGIN IMMEDIATE;
 PRAGMA application_id = {application};
@@ -85,7 +95,7 @@ class Store:
         try:
             self._connection = self._open()
             try:
-                store_id, self.redelivery_limit = self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone()
+                store_id, self.redelivery_limit = self._read_identity()
                 self._replacement_detector = (
                     ReplacementDetector() if self.is_snapshot else ReplacementDetector(path, wal_path(path))
                 )
@@ -94,7 +104,7 @@ class Store:
             except BaseException:
                 self._connection.close()
                 raise
-        except (sqlite3.Error, OSError) as error:
+        except (*SQLITE_ERRORS, OSError) as error:
             self._lock.release()
             raise KIND.open_error(path, error) from error
         except BaseException:
@@ -137,12 +147,21 @@ class Store:
             raise
         return connection
 
+    def _read_identity(self) -> tuple[bytes, int]:
+        """Return the store's id and its default redelivery limit."""
+        match self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone():
+            case bytes(store_id), int(limit) | float(limit):
+                return store_id, int(min(max(limit, -1), _MAX_NUMBER))
+        raise damage_error("the row of its table 'store' is missing or damaged")
+
     def _merge_journal(self) -> None:
         """Copy the delivery counts that a crash left in the journal into the rows, then start an empty journal."""
         raised_counts = []
         for sequence, count in self.journal.read().items():
+            if not (_is_counter(sequence) and _is_counter(count)):  # the record is damaged
+                continue
             row = self._connection.execute("SELECT count FROM messages WHERE sequence = ?", (sequence,)).fetchone()
-            if row is not None and row[0] < count:
+            if row is not None and _is_counter(row[0]) and row[0] < count:
                 raised_counts.append((sequence, count))
         self._interrupted = {sequence for sequence, _ in raised_counts}
         self.write(Changes(counts=dict(raised_counts)))
@@ -153,7 +172,7 @@ class Store:
         """Return the definitions of destinations, quotas and subscriptions by key. Raises StoreFormatError for an invalid row."""
         try:
             return {name: json.loads(text) for name, text in self._connection.execute("SELECT name, settings FROM queues")}
-        except (ValueError, RecursionError) as error:
+        except (ValueError, TypeError, RecursionError, sqlite3.Error) as error:
             raise StoreFormatError(f"store {str(self.path)!r}: a definition cannot be read: {error}") from error
 
     def load(self) -> Iterator[StoredMessage]:
@@ -162,9 +181,11 @@ class Store:
         try:
             for row in self._connection.execute("SELECT * FROM messages ORDER BY sequence"):
                 sequence = row[0]
+                if len(row) != _MESSAGE_COLUMNS or not (_is_counter(sequence) and isinstance(row[1], str) and _is_counter(row[2])):
+                    raise MessageFormatError(f"its sequence number, queue or delivery count is damaged: {row[:3]!r:.100}")
                 yield StoredMessage(row[0], row[1], row[2], rows.read(*row[3:]), sequence in self._interrupted)
                 sequence = "?"
-        except (MessageFormatError, sqlite3.Error) as error:
+        except (MessageFormatError, *SQLITE_ERRORS) as error:
             raise StoreFormatError(f"store {str(self.path)!r}: message {sequence} cannot be read: {error}") from error
 
     def write(self, changes: Changes) -> None:
@@ -212,3 +233,7 @@ class Store:
         self._lock.disown()
         self.journal.disown()
         never_close(self._connection)
+
+
+def _is_counter(value: object) -> bool:
+    return isinstance(value, int) and 0 <= value < _MAX_NUMBER

@@ -8,6 +8,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
+from types import UnionType
+from typing import TypeVar
 
 from jmsclient.errors import ConfigurationError, StoreFormatError
 from jmsclient.options import DefaultReadAhead
@@ -17,6 +19,12 @@ from jmsclient_embedded.store.changes import Definition
 SEPARATOR = "\x1f"
 """The separator in keys and in the queue names of subscriptions. A destination name cannot contain it."""
 _SETTINGS = frozenset(setting.name for setting in fields(QueueSettings))
+_FIELD_TYPES: dict[str, type | UnionType] = {
+    **dict.fromkeys(("bytes_maximum", "messages_maximum"), int | float),
+    **dict.fromkeys(("topic", "name"), str),
+    **dict.fromkeys(("client_id", "selector"), str | None),
+}
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -82,23 +90,32 @@ def read(stored: dict[str, Definition]) -> Definitions:
     """Decode a store's definitions. Raises StoreFormatError for an unknown kind or field."""
     definitions = Definitions()
     for key, json_values in stored.items():
+        if not (isinstance(key, str) and isinstance(json_values, dict)):
+            raise StoreFormatError(f"the store's definition of {key!r} cannot be read: expected a name and a JSON object")
         if not key.startswith(SEPARATOR):
             definitions.queues[key] = read_settings(key, json_values)
             continue
-        _, kind, name = key.split(SEPARATOR, 2)
+        kind, _, name = key[1:].partition(SEPARATOR)
         try:
             if kind == "topic":
                 definitions.topics[name] = read_settings(name, json_values)
             elif kind == "quota":
-                # The values were validated before they were stored.
-                definitions.quotas[name] = QuotaDefinition(**json_values)  # type: ignore[arg-type]
+                definitions.quotas[name] = _read_typed(QuotaDefinition, json_values)
             elif kind == "subscription":
-                definitions.subscriptions[name] = SubscriptionDefinition(**json_values)  # type: ignore[arg-type]
+                definitions.subscriptions[name] = _read_typed(SubscriptionDefinition, json_values)
             else:
                 raise TypeError(f"unknown kind {kind!r}")
         except TypeError as error:
             raise StoreFormatError(f"the store's definition of {name!r} cannot be read: {error}") from error
     return definitions
+
+
+def _read_typed(kind: type[T], json_values: Definition) -> T:
+    """Create a definition. Raises TypeError if a field is unknown, missing or of the wrong type."""
+    for name, value in json_values.items():
+        if not isinstance(value, _FIELD_TYPES.get(name, object)):
+            raise TypeError(f"{name} is {value!r:.40}")
+    return kind(**json_values)
 
 
 def read_settings(name: str, json_values: Definition) -> QueueSettings:

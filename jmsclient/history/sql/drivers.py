@@ -6,9 +6,9 @@ import selectors
 import socket
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any
 
@@ -43,6 +43,8 @@ class Result:
 
     rows: Sequence[Any]
     count: int
+    columns: Iterable[str] = field(default=(), compare=False)
+    """The names of the rows' columns, if the driver supplies them. They can be read once."""
 
 
 class Driver(ABC):
@@ -154,11 +156,15 @@ class Driver(ABC):
                 setattr(self.raw, name, value)
             if connection is not self.raw:
                 result = connection.exec_driver_sql(statement, tuple(values))
-                return Result(result.fetchall() if result.returns_rows else (), result.rowcount)
+                if not result.returns_rows:
+                    return Result((), result.rowcount)
+                return Result(result.fetchall(), result.rowcount, result.keys())
             cursor = connection.cursor()
             try:
                 cursor.execute(statement, tuple(values))
-                return Result(cursor.fetchall() if cursor.description is not None else (), cursor.rowcount)
+                if (description := cursor.description) is None:
+                    return Result((), cursor.rowcount)
+                return Result(cursor.fetchall(), cursor.rowcount, (column[0] for column in description))
             finally:
                 cursor.close()
         finally:

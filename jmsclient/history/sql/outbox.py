@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from jmsclient.concurrency.steps import run_steps
-from jmsclient.errors import ConfigurationError, HistorySetupError, JmsClientError
+from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.outbox import (
     BATCH_BYTES,
@@ -368,7 +368,10 @@ def _delayed_state(due: float) -> str:
 
 
 def _due_time(state: str) -> float:
-    return int(state.removeprefix(_DELAYED)) / 1e6
+    try:
+        return int(state.removeprefix(_DELAYED)) / 1e6
+    except (ValueError, OverflowError):
+        raise HistoryUnavailableError(f"a row of jmsclient_outbox is damaged: its state is {state!r:.40}") from None
 
 
 def _id_condition(positions: Sequence[int]) -> str:

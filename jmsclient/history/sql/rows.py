@@ -8,6 +8,7 @@ from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Any
 
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import positions
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.history.entries import Command, Join, Park, State, StoredEntry, copy_change
@@ -123,7 +124,9 @@ class RowWriter:
             case "put", Join():
                 execute(self.park, (*key, now, -1, command.frame))
             case "add", Join():
-                [(copy,)] = execute(self.copy, key) if self.copy else [(b"",)]
-                execute(self.add, (bytes(copy) + command.frame, *key))
+                copies = list(execute(self.copy, key)) if self.copy else [(b"",)]
+                if not copies:
+                    raise HistoryUnavailableError(f"the history is damaged: the members of the join set {command.id!r} are missing")
+                execute(self.add, (bytes(copies[0][0]) + command.frame, *key))
             case "drop", _:
                 execute(self.unpark, key)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from jmsclient.history.size import RATE_WINDOW, HistorySize, rate_window
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver
@@ -22,9 +24,10 @@ def measure_size(driver: Driver, table: str, namespace: str, now: float) -> Hist
     ((recent, recent_ttl),) = driver.execute(_RECENT.format(table=table), (namespace, now, now - RATE_WINDOW)).rows
     row_bytes = dialect_of(driver).table_bytes(driver, table) / max(rows, 1)
     window = rate_window(0.0 if oldest is None else now - oldest)
+    projected_bytes = (recent_ttl or 0) / window * (row_bytes if rows >= MIN_ROWS else TYPICAL_ROW_BYTES)
     return HistorySize(
         ids=ids,
         bytes=round(ids * row_bytes),
         ids_per_second=recent / window,
-        projected_bytes=round((recent_ttl or 0) / window * (row_bytes if rows >= MIN_ROWS else TYPICAL_ROW_BYTES)),
+        projected_bytes=round(projected_bytes) if math.isfinite(projected_bytes) else 0,
     )

@@ -15,6 +15,7 @@ from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, driver_of, run
 from jmsclient.history.sql.rows import Key
 from jmsclient.system.boot_clock import BootClock
+from jmsclient.system.sqlite_files import damage_error
 
 NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "jmsclient_clock")
 # Both lists are in the order of creation. The last table of each holds nothing that must last.
@@ -79,15 +80,22 @@ def load_clock_offset(driver: Driver, clock: BootClock, offset_table: str, entri
     """Return the offset from the boot clock to the store's time. After a reboot, store a new one. This needs the write lock."""
     rows = driver.execute(f"SELECT boot_id, clock_offset FROM {offset_table}").rows
     if rows and rows[0][0] == clock.boot_id:
-        return float(rows[0][1])
+        return _plausible(rows[0][1], "clock_offset")
     last_updated_at = driver.execute(f"SELECT max(updated_at) FROM {entries_table}").rows[0][0] or 0.0
-    now = max(float(last_updated_at), clock.wall())
+    now = max(_plausible(last_updated_at, "updated_at"), clock.wall())
     offset = now - clock.now()
     driver.execute(f"DELETE FROM {offset_table}")
     driver.execute(f"INSERT INTO {offset_table} VALUES (?, ?)", (clock.boot_id, offset))
     # The machine has rebooted, so all lease holders are dead.
     driver.execute(f"UPDATE {entries_table} SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
     return offset
+
+
+def _plausible(seconds: float, column: str) -> float:
+    """Refuse a time that is thousands of years away. As the store's time, it would make the sweeper delete every entry."""
+    if abs(seconds) > 1e11:
+        raise damage_error(f"a row is damaged: its {column} is {seconds!r}")
+    return float(seconds)
 
 
 def renewal_key(key: Key) -> Key:

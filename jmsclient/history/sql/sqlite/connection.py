@@ -26,7 +26,7 @@ from jmsclient.history.suggestions import trust_command
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
-from jmsclient.system.sqlite_files import ReplacementDetector, shared_memory_of, wal_path
+from jmsclient.system.sqlite_files import SQLITE_ERRORS, ReplacementDetector, shared_memory_of, wal_path
 from jmsclient.system.sqlite_locks import fork_locks
 
 
@@ -48,7 +48,7 @@ class SqliteConnection:
         try:
             create_privately(path)
             self._open()
-        except (sqlite3.Error, OSError) as error:
+        except (*SQLITE_ERRORS, OSError) as error:
             raise KIND.open_error(path, error) from error
         fork_locks.add(path)
 
@@ -110,7 +110,7 @@ class SqliteConnection:
             if not acquired[0]:
                 raise self._unavailable(f"busy for {self._timeout:g} s")
             yield self._in_current_format(self._current_connection())
-        except sqlite3.Error as error:
+        except SQLITE_ERRORS as error:
             raise history_error(f"history {str(self.path)!r}: {error}", error) from error
         finally:
             if acquired == [True]:
@@ -124,7 +124,7 @@ class SqliteConnection:
         try:
             with closing(connect(self.path, self._timeout)) as connection:
                 yield self._in_current_format(connection)
-        except sqlite3.Error as error:
+        except SQLITE_ERRORS as error:
             raise history_error(f"history {str(self.path)!r}: {error}", error) from error
 
     def close(self) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import causes, is_write_outage
 from jmsclient.history.sql.drivers import Driver, Result
+from jmsclient.history.sql.sqlite.row_checks import check_rows
 from jmsclient.system.sqlite_files import ReplacementDetector, never_close
 from jmsclient.system.sqlite_locks import fork_locks
 
@@ -37,8 +38,12 @@ class Sqlite3Driver(Driver):
 
     def execute(self, statement: str, values: Sequence[Any] = ()) -> Result:
         if self.raw.row_factory is None and self.raw.text_factory is str:
-            return self._execute_with(self.connection, statement, values)
-        return self._execute_with(self.connection, statement, values, row_factory=None, text_factory=str)
+            result = self._execute_with(self.connection, statement, values)
+        else:
+            result = self._execute_with(self.connection, statement, values, row_factory=None, text_factory=str)
+        if result.rows:
+            check_rows(result.columns, result.rows)
+        return result
 
     @property
     def in_transaction(self) -> bool:

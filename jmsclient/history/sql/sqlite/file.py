@@ -14,6 +14,7 @@ from jmsclient.clock import monotonic
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.drivers import driver_of
+from jmsclient.history.sql.sqlite.row_checks import checked_row
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.sqlite_files import DatabaseKind, make_durable, record_name
 
@@ -46,6 +47,7 @@ def connect(path: Path, wait: float = OPERATION_TIMEOUT) -> sqlite3.Connection:
     """Open an existing file with commits that survive a power failure. `wait` is the timeout for locks, in seconds."""
     uri = f"{path.as_uri()}?mode=rw"
     connection = sqlite3.connect(uri, uri=True, timeout=wait, isolation_level=None, check_same_thread=False)
+    connection.row_factory = checked_row
     try:
         make_durable(connection)
     except BaseException:
