@@ -1,0 +1,1 @@
+"""Generates input for the parsers, and checks how they treat it."""
