@@ -143,7 +143,10 @@ class DuplicatePolicy:
         """Return whether a repeated run of the message was abandoned too.
 
         A run whose owner may be alive counts only in a serial trigger, which has to wait for it in any case.
+        A Duplicate that may have been through the same crashes counts until it is settled, because the culprit may be next.
         """
+        if entry is not None and entry.state is State.COMPLETED:
+            return item.arrival.delivery_count >= SUSPECT_DELIVERY_COUNT
         if entry is None or entry.state is not State.PROCESSING or entry.attempt < 2:
             return False
         is_abandoned = not entry.lease_alive or self._declaration.serial or is_dead(entry.owner)

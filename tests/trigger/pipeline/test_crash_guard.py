@@ -62,3 +62,28 @@ def test_only_message_that_crashed_twice_runs_alone(backend: ScriptedBackend, hi
         finish.set()
         wait_until(lambda: len(backend.settlements) == 3 and backend.demand(Q) > 1)
     assert held == 3 if crashes == 1 else (held, demand) == (1, 0)
+
+
+@pytest.mark.parametrize("duplicates", [1, 3])
+def test_suspect_runs_alone_behind_duplicates(backend: ScriptedBackend, history: DocumentHistory, duplicates: int) -> None:
+    started: list[str] = []
+    finish = threading.Event()
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(Q, in_doubt="run", concurrency=3, prefetch=20)
+    def resize(name: str) -> None:
+        if name != "done":
+            started.append(name)
+            finish.wait(TIMEOUT)
+
+    with worker:
+        backend.deliver(Q, [Message("done", properties={"uuid": "done"})])
+        wait_until(lambda: len(backend.settlements) == 1)
+    backend.deliver(Q, [Message("done", properties={"uuid": "done"}) for _ in range(duplicates)], delivery_count=3)
+    after_crashes(backend, history, 2)
+    with worker:
+        wait_until(lambda: started and len(backend.settlements) == 1 + duplicates)
+        held = len(backend.unsettled(Q))
+        finish.set()
+        wait_until(lambda: len(backend.settlements) == 4 + duplicates and backend.demand(Q) > 1)
+    assert held == 1
