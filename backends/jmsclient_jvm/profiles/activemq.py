@@ -22,7 +22,7 @@ from jmsclient_jvm.tls.stores import STORE_TYPE, KeyStores
 from jmsclient_jvm.tls.warnings import is_first_warning
 
 DEFAULT_PORT = 61616
-_HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|AMQ219013")
+_HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|channel has already failed|AMQ219013")
 """Matches the errors for a server that accepted the connection, but did not speak the protocol."""
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import jmsclient_jvm
-from jmsclient import ConfigurationError, connect
+from jmsclient import ConfigurationError, ConnectionLostError, connect
 from jmsclient.transport.registry import parse_failover_urls, parse_url
 from jmsclient_jvm.settings import parse_settings
 from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
@@ -58,6 +58,23 @@ def test_broker_url_that_replaces_the_host_is_reported(caplog):
     settings_of("artemis://unused?set.brokerURL=tcp://other:1")
     settings_of("artemis://same:1?set.brokerURL=tcp://same:1")
     assert [record.jms_peer for record in caplog.records] == ["artemis://unused"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "suggests_tls"),
+    [
+        ("Cannot send, channel has already failed: tcp://127.0.0.1:1", True),
+        ("The JMS connection has failed: java.io.EOFException", True),
+        ("Could not connect to broker URL: tcp://127.0.0.1:1. Reason: java.net.ConnectException: Connection refused", False),
+    ],
+)
+def test_server_that_hangs_up_may_need_tls(text, suggests_tls):
+    """A race in OpenWire's client decides which of its errors a TLS port causes."""
+    from jmsclient_jvm.profiles import profile_for_scheme  # needs JPype
+
+    error = profile_for_scheme("openwire").connect_error(None, ConnectionLostError(text), parse_url("openwire://127.0.0.1:1"))
+    assert ("add tls=yes" in str(error)) == suggests_tls
 
 
 def test_guessed_scheme_points_to_the_parameter():
