@@ -10,6 +10,7 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
+from jmsclient.cli.setting_options import SettingOption
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
 from jmsclient.transport.subscriptions import client_id_of, name_on_broker
@@ -56,7 +57,13 @@ def list_subscriptions(name: str | None, client_id: str | None, url: str | None,
 @click.argument("name")
 @click.option("--topic", metavar="TOPIC", help="The trigger's topic. Java providers and ActiveMQ Classic need it.")
 @click.option("--selector", metavar="TEXT", help="With --topic, the trigger's selector.")
-@click.option("--client-id", metavar="ID", help="The worker's client id, if it has one.")
+@click.option(
+    "--client-id",
+    cls=SettingOption,
+    metavar="ID",
+    envvar="JMSCLIENT_CLIENT_ID",
+    help="The worker's client id, if it has one. Default: the setting client_id.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @url_option
 def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id: str | None, yes: bool, url: str | None) -> None:
@@ -81,7 +88,9 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
         except InvalidDestinationError as error:
             if capabilities.verifies_subscriptions:
                 raise
-            raise InvalidDestinationError(f"{error}; for a trigger's subscription, give its --topic and --selector") from error
+            raise InvalidDestinationError(
+                f"{error}; for a trigger's subscription, give its --topic and --selector, and --client-id if its worker has one"
+            ) from error
     echo(f"subscription {name!r} was deleted")
 
 

@@ -30,9 +30,10 @@ def client_id_of(name: str) -> str:
     return f"jmsclient-{name}"
 
 
-def unsubscribe_command(name: str) -> str:
-    """Return the command that deletes a subscription."""
-    return command_line(f"subscriptions unsubscribe {quote_argument(name, 'NAME')}")
+def unsubscribe_command(name: str, client_id: str | None = None) -> str:
+    """Return the command that deletes a subscription, which belongs to `client_id` if that is given."""
+    owner = "" if client_id is None else f" --client-id {quote_argument(client_id, 'ID')}"
+    return command_line(f"subscriptions unsubscribe {quote_argument(name, 'NAME')}{owner}")
 
 
 def definition_changed(spec: ReceiverSpec, existing: str) -> ConfigurationError:

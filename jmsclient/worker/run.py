@@ -349,7 +349,13 @@ class WorkerRun:
             declaration = replace(declaration, relay=self._start_relay(declaration.history, declaration.name))
         assert self.transport is not None
         has_default_name = self._config.definitions[declaration.name].has_default_name
-        record_subscriptions(declaration, self.transport.capabilities, worker=self._name, has_default_name=has_default_name)
+        record_subscriptions(
+            declaration,
+            self.transport.capabilities,
+            worker=self._name,
+            has_default_name=has_default_name,
+            client_id=self._config.client_id,
+        )
         self.triggers[declaration.name] = RunningTrigger.start(
             declaration,
             self.transport,

@@ -27,7 +27,9 @@ the broker.
 TTL = 3 * 365 * 86400.0
 
 
-def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *, worker: str, has_default_name: bool) -> None:
+def record_subscriptions(
+    declaration: Declaration, capabilities: Capabilities, *, worker: str, has_default_name: bool, client_id: str | None
+) -> None:
     """Record the trigger's subscriptions. Do nothing if its history is unavailable or has no notices.
 
     Raises:
@@ -38,7 +40,7 @@ def record_subscriptions(declaration: Declaration, capabilities: Capabilities, *
     with suppress(HistoryUnavailableError):
         _record_trigger(board, declaration, _separation(worker, declaration.history), has_default_name=has_default_name)
         if not capabilities.verifies_subscriptions:
-            _record_broker_names(board, declaration, capabilities)
+            _record_broker_names(board, declaration, capabilities, client_id)
 
 
 def _separation(worker: str, history: DocumentHistory) -> str:
@@ -81,7 +83,7 @@ def _subscriptions(board: NoticeBoard, subject: str, trigger: str) -> set[str]:
     return {notice.name for notice in board.read(subject) if notice.text == trigger}
 
 
-def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilities: Capabilities) -> None:
+def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilities: Capabilities, client_id: str | None) -> None:
     previous_names = {notice.name: notice.text for notice in board.read(BROKER_NAMES)}
     for topic, current in subscriptions_of(declaration, capabilities).items():
         name = declaration.subscriptions[topic]
@@ -97,7 +99,7 @@ def _record_broker_names(board: NoticeBoard, declaration: Declaration, capabilit
                 f"{change}, so trigger {display_name(declaration.name)!r} now consumes "
                 # An old version that restarts during a deploy gets here too, and `previous` is then the new version's.
                 f"{current!r}. {previous!r} keeps its messages and collects more. If the version that consumes it is being "
-                f"retired, let it finish them, then run: {unsubscribe_command(previous)}",
+                f"retired, let it finish them, then run: {unsubscribe_command(previous, client_id)}",
             )
 
 

@@ -115,6 +115,18 @@ def test_unsubscribe_asks_first_and_list_shows_a_table(shop):
     assert "no durable subscription 'typo'" in shop.run("subscriptions", "list", "typo", code=2)
 
 
+@on("embedded")
+def test_unsubscribe_takes_the_client_id_from_the_settings(shop, jmsclient):
+    for client_id in ("one", "two", "three"):
+        shop.subscribe(shop.billing, client_id=client_id, adopt="unshared")
+    for flags in ((), ("--client-id", "two")):
+        done = jmsclient(
+            "subscriptions", "unsubscribe", shop.billing, "--yes", *flags, JMSCLIENT_URL=shop.url, JMSCLIENT_CLIENT_ID="one"
+        )
+        assert done.returncode == 0, done.stderr
+    assert [info.client_id for info in shop.connection.administration.subscriptions()] == ["three"]
+
+
 @on("embedded", "artemis", "broker_j", "rabbitmq4", "classic")
 def test_retried_dead_letter_runs_in_its_own_subscription_only(shop):
     shop.failing.add(shop.billing)
