@@ -10,9 +10,9 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
-from jmsclient.cli.setting_options import SettingOption
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
+from jmsclient.settings import read_settings
 from jmsclient.transport.subscriptions import client_id_of, name_on_broker
 
 if TYPE_CHECKING:
@@ -57,13 +57,7 @@ def list_subscriptions(name: str | None, client_id: str | None, url: str | None,
 @click.argument("name")
 @click.option("--topic", metavar="TOPIC", help="The trigger's topic. Java providers and ActiveMQ Classic need it.")
 @click.option("--selector", metavar="TEXT", help="With --topic, the trigger's selector.")
-@click.option(
-    "--client-id",
-    cls=SettingOption,
-    metavar="ID",
-    envvar="JMSCLIENT_CLIENT_ID",
-    help="The worker's client id, if it has one. Default: the setting client_id.",
-)
+@click.option("--client-id", metavar="ID", help="The worker's client id, if it has one. Default: the setting client_id.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @url_option
 def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id: str | None, yes: bool, url: str | None) -> None:
@@ -73,6 +67,8 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
     those, or the full name that the worker logs at startup.
     """
     checked_name(name)
+    if client_id is None:
+        client_id = read_settings()["client_id"]
     with open_connection(url, "subscriptions unsubscribe") as connection:
         capabilities = connection.capabilities
         if topic is not None:
