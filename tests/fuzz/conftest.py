@@ -2,9 +2,9 @@
 
 import socket
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path
 
-import jpype
 import psycopg
 import pytest
 
@@ -31,7 +31,8 @@ def _isolated(tmp_path, monkeypatch):
     for name in ("getaddrinfo", "gethostbyname", "gethostbyname_ex", "gethostbyaddr", "getnameinfo"):
         monkeypatch.setattr(socket, name, refuse)
     monkeypatch.setattr(psycopg, "connect", refuse)  # libpq has its own sockets
-    monkeypatch.setattr(jpype, "startJVM", refuse)
+    if find_spec("jpype"):
+        monkeypatch.setattr("jpype.startJVM", refuse)
     monkeypatch.setattr(server, "create_attach_server", lambda *_: None)
     monkeypatch.setattr(DatabaseKind, "check_file", check_file)  # the first step in opening a store or a history
     for registry in (backends, histories):  # scanning the installed packages would take most of the time

@@ -37,7 +37,8 @@ def unpack(name, *statements):
     [
         (f"Endpoint=sb://a.invalid/;SharedAccessKeyName=app;SharedAccessKey={SECRET}\udcff", "not valid Unicode"),
         pytest.param("amqp://a.invalid:" + "9" * 5000, "from 1 to 65535", id="long-port"),
-        pytest.param("ibmmq:///QM1?ccdt=" + "x" * 300, "does not exist", id="long-name"),
+        # `real`, because IBM MQ's profile needs JPype.
+        pytest.param("ibmmq:///QM1?ccdt=" + "x" * 300, "does not exist", id="long-name", marks=pytest.mark.real),
         ("jvm:?factory=a&classpath=a%00*", "NUL character"),
         (f"jvm:?factory=a&set.password=a&{SECRET}=", "write & in a password as %26"),
         (f"amqps://a.invalid?key_password=a&{SECRET}=&{SECRET}=", "write & in a password as %26"),

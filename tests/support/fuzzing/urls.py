@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib.util import find_spec
 from random import Random
 from urllib.parse import quote, unquote
 
@@ -13,7 +14,7 @@ from jmsclient.transport.registry import find_backend, parse_failover_urls
 from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_amqp.products.measurements import read_measurements
 from jmsclient_embedded.parameters import ALLOWED, parse_parameters
-from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.settings import parse_settings
 from tests.support.fuzzing.runner import SECRET, refusal
 from tests.support.fuzzing.text import PIECES, mutate, odd_value
 
@@ -130,8 +131,12 @@ def parse_broker_url(url: str) -> None:
                 settings = parse_endpoint(endpoint)
                 assert SECRET not in f"{settings.peer} {settings!r}", "password in the settings' label"
                 read_measurements(settings.capabilities)
-            case "jvm":
+            case "jvm" if find_spec("jpype"):
+                from jmsclient_jvm.context import JvmContext
+
                 JvmContext(endpoint, print)
+            case "jvm":  # the vendors' profiles need JPype, which the extra `test` lacks
+                parse_settings(endpoint.parameters)
             case "embedded":
                 parse_parameters(endpoint.parameters)
 
