@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
+from operator import itemgetter
 from typing import Any
 
 from jmsclient.clock import monotonic
@@ -164,7 +165,7 @@ class Driver(ABC):
                 cursor.execute(statement, tuple(values))
                 if (description := cursor.description) is None:
                     return Result((), cursor.rowcount)
-                return Result(cursor.fetchall(), cursor.rowcount, (column[0] for column in description))
+                return Result(cursor.fetchall(), cursor.rowcount, map(itemgetter(0), description))
             finally:
                 cursor.close()
         finally:

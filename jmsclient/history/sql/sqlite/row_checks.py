@@ -9,7 +9,7 @@ import json
 import re
 import sqlite3
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
+from operator import itemgetter
 from types import NoneType
 from typing import Any
 
@@ -34,23 +34,44 @@ _COUNTERS = ("fencing_token", "attempt", "copies")
 _MAX_COUNTER = 1 << 62  # leaves room to count on within SQLite's 64 bits
 
 
+_valid_shapes: dict[tuple[object, ...], list[tuple[int, str]]] = {}
+"""The combinations of column names and value types that have passed, each with its columns whose values need a check too."""
+
+
 def checked_row(cursor: sqlite3.Cursor, row: tuple[Any, ...]) -> tuple[Any, ...]:
     """Check a row and return it. This is a `row_factory`."""
-    check_rows([column[0] for column in cursor.description], (row,))
+    check_rows(map(itemgetter(0), cursor.description), (row,))
     return row
 
 
 def check_rows(columns: Iterable[str], rows: Sequence[Sequence[Any]]) -> None:
-    """Raise sqlite3.DatabaseError if a value cannot belong to its column."""
-    expected = _expected_types(tuple(columns))
+    """Raise sqlite3.DatabaseError if a value cannot belong to its column. This is a hot path."""
+    names = tuple(columns)
     for row in rows:
-        for index, name, types in expected:
+        shape = (names, *map(type, row))
+        if (special := _valid_shapes.get(shape)) is None:
+            special = _valid_shapes[shape] = _check_types(names, row)
+        for index, name in special:
             value = row[index]
-            if type(value) not in types or (name in _SPECIAL and not _SPECIAL[name](value)):
-                raise damage_error(f"a row is damaged: its {name} is {value!r:.40}")
+            if not (_is_previous_entry(value) if name == "made_over" else -_MAX_COUNTER < value < _MAX_COUNTER):
+                raise _damaged(name, value)
 
 
-@lru_cache(maxsize=256)
+def _check_types(columns: tuple[str, ...], row: Sequence[Any]) -> list[tuple[int, str]]:
+    """Check the types of a row's values, and return the columns for which the right type is not enough."""
+    special = []
+    for index, name, types in _expected_types(columns):
+        if type(value := row[index]) not in types:
+            raise _damaged(name, value)
+        if value is not None and name in ("made_over", *_COUNTERS):
+            special.append((index, name))
+    return special
+
+
+def _damaged(column: str, value: object) -> sqlite3.DatabaseError:
+    return damage_error(f"a row is damaged: its {column} is {value!r:.40}")
+
+
 def _expected_types(columns: tuple[str, ...]) -> list[tuple[int, str, tuple[type, ...]]]:
     expected = []
     for index, column in enumerate(columns):
@@ -65,9 +86,7 @@ def _expected_types(columns: tuple[str, ...]) -> list[tuple[int, str, tuple[type
     return expected
 
 
-def _is_previous_entry(text: str | None) -> bool:
-    if text is None:
-        return True
+def _is_previous_entry(text: str) -> bool:
     try:
         row = json.loads(text)
         row[_BODY_HASH] = None if row[_BODY_HASH] is None else bytes.fromhex(row[_BODY_HASH])
@@ -75,6 +94,3 @@ def _is_previous_entry(text: str | None) -> bool:
     except (ValueError, TypeError, LookupError, RecursionError):
         return False
     return True
-
-
-_SPECIAL: dict[str, Any] = {"made_over": _is_previous_entry, **dict.fromkeys(_COUNTERS, lambda count: abs(count) < _MAX_COUNTER)}
