@@ -77,7 +77,7 @@ class JvmContext:
         configure_factory(factory, self.profile, settings.properties)
         self.profile.secure(factory, endpoint)
         self._check_clear_text(self.profile.plain_hosts(factory, self._parameters))
-        self.prefetches = self.profile.prefetches(factory)
+        self.prefetches = settings.may_prefetch and self.profile.prefetches(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
         self.connection = self._create_connection(factory)

@@ -46,7 +46,7 @@ def prefetch_advice(factory: Any) -> str:
         return f"add {'&'.join(f'set.{name}=0' for name in known_settings)} to the URL"
     if enabled_settings:
         return f"turn it off in the URL with {' or '.join(f'set.{name}' for name in enabled_settings)}"
-    return "turn it off as the vendor documents, on the connection factory or the queue"
+    return "turn it off as the vendor documents, on the connection factory or the queue, then add client_prefetch=off to the URL"
 
 
 def prefetch_settings(bean: Any, depth: int = 2) -> dict[str, int]:

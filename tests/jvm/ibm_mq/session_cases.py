@@ -12,6 +12,8 @@ from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
+UNKNOWN = "jvm:?factory=IbmMqDouble&profile=none"
+
 
 @pytest.fixture
 def history(tmp_path):
@@ -226,7 +228,7 @@ def test_trigger_gives_up_receiving_ahead_if_another_lacks_sessions(manager, his
 
 
 @pytest.mark.rule("IF-46")
-@pytest.mark.parametrize(("url", "is_parallel"), [(URL, True), ("jvm:?factory=IbmMqDouble&profile=none", False)])
+@pytest.mark.parametrize(("url", "is_parallel"), [(URL, True), (UNKNOWN, False), (f"{UNKNOWN}&client_prefetch=off", True)])
 def test_client_that_may_prefetch_receives_on_one_session_at_a_time(manager, monkeypatch, url, is_parallel):
     """Prefetching consumers would take each other's messages, and some brokers count a delivery whenever one of them is closed."""
     worker, done, opened, open_receiver = Worker(url), [], [], ConcurrentReceiver.open
