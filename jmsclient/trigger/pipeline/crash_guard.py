@@ -41,7 +41,11 @@ class CrashGuard:
         intake.resize(1)
 
     def update(self) -> None:
-        """Shrink or restore the window. Call this after the claims of a loop iteration, and before its settlements."""
+        """Shrink or restore the window.
+
+        Call this before a loop iteration takes messages, so that its first batch can fill, and again between its claims and its
+        settlements.
+        """
         if not (self._is_restricted or self._suspects):
             return
         buffer = self._intake.buffer

@@ -337,6 +337,8 @@ class Pipeline:
         parts.shutdown.tick()
         parts.results.collect_calls(None if self._stop_flags.stopping else executor.group_limit(self._iteration_seconds))
         self._run_due(now)
+        if parts.crash_guard is not None:
+            parts.crash_guard.update()
         admission.take(now)
         parts.outage.exchange(now)
         if parts.batch_order is not None:
