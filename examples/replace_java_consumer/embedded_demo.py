@@ -6,7 +6,7 @@ import time
 from contextlib import chdir
 from pathlib import Path
 
-from order_service import cents_by_article, worker
+from ledger_service import cents_by_article, worker
 
 from jmsclient import connect
 

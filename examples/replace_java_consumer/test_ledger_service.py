@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from order_service import LEDGER, cents_by_article, worker
+from ledger_service import LEDGER, cents_by_article, worker
 
 from jmsclient import Message
 from jmsclient.testing import Jms

@@ -31,7 +31,7 @@ def test_embedded_demo_prints_what_the_readme_shows(tmp_path):
 
 @pytest.mark.real
 def test_java_producer_is_served_over_tls(broker, tmp_path):
-    shutil.copy(FOLDER / "order_service.py", tmp_path)
+    shutil.copy(FOLDER / "ledger_service.py", tmp_path)
     shutil.copytree(broker.certificates, tmp_path, dirs_exist_ok=True)
     (tmp_path / "lib").symlink_to(broker.jars)
     settings = (FOLDER / "jmsclient.toml").read_text().replace("61616", str(broker.tls_port)).replace('"app"', f'"{broker.user}"')
@@ -39,7 +39,9 @@ def test_java_producer_is_served_over_tls(broker, tmp_path):
     (tmp_path / "jmsclient.toml").write_text(settings.replace("# tls =", tls).replace("# ca_file", "ca_file"))
     variables = {"JMSCLIENT_PASSWORD": broker.password, "JMSCLIENT_CONFIG": str(tmp_path / "jmsclient.toml")}
     with Deployment("", tmp_path, **variables) as deployment:
-        worker = deployment.start("-m", "jmsclient", "run", "order_service:worker")
+        for name in [name for name in deployment.environment if name.startswith(("JMSCLIENT_REQUIRE_", "JMSCLIENT_TEST_"))]:
+            del deployment.environment[name]  # the worker would warn that it is not a setting
+        worker = deployment.start("-m", "jmsclient", "run", "ledger_service:worker")
         command = ["java", *SMALL_JVM, "-cp", "lib/*", FOLDER / "OrderProducer.java", f"tcp://127.0.0.1:{broker.port}", broker.user]
         producer = subprocess.run(command, cwd=tmp_path, env=deployment.environment, capture_output=True, text=True, check=False)
         assert producer.stdout.splitlines() == OUTPUT[2:], producer.stderr + deployment.log.read_text()
