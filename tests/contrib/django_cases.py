@@ -118,7 +118,7 @@ def test_handler_cancels_a_delayed_message_in_its_transaction(jms, worker):
     for action in ("remind", "fail", "cancel", "cancel"):
         jms.send("in", action)
         jms.settled()
-    assert results == [True, True, False]
+    assert (results, [letter.text for letter in jms.dead_letters]) == ([True, True, False], ["fail"])
 
 
 @pytest.mark.parametrize(("action", "call_count", "error"), FIRST_CALLS.values(), ids=FIRST_CALLS)

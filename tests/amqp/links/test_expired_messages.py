@@ -69,7 +69,7 @@ def test_receive_drops_expired_messages_once_and_honors_timeout(
     """If the client released an expired message, the broker would redeliver it immediately, in an endless loop."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
-    consumer = skewed_connection.create_session().create_consumer(queue)
+    consumer = skewed_connection.create_session().create_consumer(queue, prefetch=100)
     first = consumer.receive(TIMEOUT)
     assert first is not None
     assert first.text == "first"
@@ -105,9 +105,8 @@ def test_trigger_drops_expired_messages_once(url: str, queue: str, clock: Jumpin
         if body == "lasts":
             ran.set()
 
-    with jmsclient.connect(url) as connection:
+    with worker, jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
-    with worker:
         send(url, queue)
         assert ran.wait(TIMEOUT)
         assert (seen, counters().fetched, counters().expired) == (["first", "lasts"], 12, 10)

@@ -123,7 +123,7 @@ def test_idle_consumer_releases_buffered_messages(connection: Connection, queue:
     emitted: list[events.Event] = []
     unsubscribe = events.subscribe(emitted.append)
     session = connection.create_session()
-    idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
+    idle = session.create_consumer(queue, prefetch=100, options=ConsumerOptions(idle_timeout=0.3))
     idle._core.intake.request_window()  # as `receive` would
     wait_until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
