@@ -42,6 +42,7 @@ def test_orders_are_charged_once_despite_timeout_reconnect_and_restart(artemis_u
     customers = ["flaky", "hung", "after reconnect", "after restart"]
     monkeypatch.setattr(payments, "charge", charge)
     with connect(artemis_url) as shop, Proxy(artemis_url) as proxy, open_history(redis_url, namespace=namespace) as history:
+        history.trust()  # the broker may send an order into the cut connection, and a new history would doubt its redelivery
         invoices = shop.create_session().create_consumer(f"invoices-{namespace}")
         for name, value in {
             "CONFIG": str(FOLDER / "jmsclient.toml"),
