@@ -106,9 +106,7 @@ class AdmissionControl:
         if self._stop_flags.stopping:
             arrivals = self._shutdown.filter_taken(arrivals)
         if self.one_per_commit and arrivals:
-            self._demand.pause(Pause.TRANSACTION)
-            if self._intake.buffer.granted:
-                self._flow_control.drain()
+            self._pause_until_commit()
         if throttle is not None and arrivals:
             throttle.on_taken(now)
         self._claim_batcher.submit(arrivals)
@@ -120,9 +118,7 @@ class AdmissionControl:
     def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
         """Take decided messages, and return the number of slots that remain free."""
         if self.one_per_commit:
-            self._demand.pause(Pause.TRANSACTION)
-            if self._intake.buffer.granted:
-                self._flow_control.drain()
+            self._pause_until_commit()
             if self._intake.buffered:
                 return free_slots
         arrivals = self._decided.take(free_slots, may_run)
@@ -145,6 +141,12 @@ class AdmissionControl:
         if buffered and self._key_order is not None:
             buffered = self._key_order.could_take()
         return buffered or self._intake.idle or self._may_take_decided()
+
+    def _pause_until_commit(self) -> None:
+        """Stop fetching in a `one_per_commit` lane, because the commit would also consume a message that arrived meanwhile."""
+        self._demand.pause(Pause.TRANSACTION)
+        if self._intake.buffer.granted:
+            self._flow_control.drain()
 
     def fetch_between_commits(self) -> None:
         """Resume fetching in an idle `one_per_commit` lane, unless a decided message goes first."""
