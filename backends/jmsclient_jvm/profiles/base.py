@@ -59,7 +59,7 @@ class Profile:
     tls_advice = "use the provider's TLS address"
     """How to turn TLS on."""
     timeout_advice = "check the broker's address, or raise request_timeout if Java starts slowly"
-    """What to do if the client does not connect in time."""
+    """The advice that ends the error if the client does not connect in time."""
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         """Translate a vendor's URL, such as `artemis://host`, into the parameters of the equivalent `jvm:` URL."""
