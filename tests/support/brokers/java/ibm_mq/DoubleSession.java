@@ -106,6 +106,7 @@ public class DoubleSession {
 
     private MQDestination open(Destination destination) throws JMSException {
         check();
+        MqCodec.provided((MQDestination) destination);  // before any session reads the name
         String name = name(destination);
         if (IbmMqDouble.missing.contains(name)) throw IbmMqDouble.failure(2085, "cannot open " + name);
         if (IbmMqDouble.forbidden.contains(name)) throw IbmMqDouble.failure(2035, "cannot open " + name);

@@ -24,6 +24,7 @@ final class MqCodec {
     private static final WMQConsumerOwner OWNER;
     private static final Method UNWRAP, WRAP;
     private static final AtomicLong ids = new AtomicLong();
+    private static final Map<MQDestination, WMQDestination> views = new IdentityHashMap<>();
 
     static {
         try {
@@ -89,8 +90,15 @@ final class MqCodec {
         return message;
     }
 
-    private static WMQDestination provided(MQDestination destination) throws JMSException {
-        return new WMQDestination(destination instanceof MQQueue ? 1 : 2, destination.toString(), destination);
+    /**
+     * Returns the provider's view of a destination, which follows later changes of its properties. The view is created only once,
+     * because its constructor rewrites the destination's name, and JMS lets sessions use one destination at the same time.
+     */
+    static synchronized WMQDestination provided(MQDestination destination) throws JMSException {
+        if (!views.containsKey(destination)) {
+            views.put(destination, new WMQDestination(destination instanceof MQQueue ? 1 : 2, destination.toString(), destination));
+        }
+        return views.get(destination);
     }
 
     private static Object invoke(Method method, Object target, Object... arguments) {
