@@ -123,6 +123,7 @@ def is_write_outage(error: BaseException) -> bool:
 
 def is_ended_transaction(error: BaseException | None) -> bool:
     """Return whether a handler has failed because it ended the history's transaction, so that its writes may be committed."""
+    # A subclass would change the `error_type` that users filter dead letters, events and metrics by.
     return isinstance(error, IllegalStateError) and str(error).startswith(TRANSACTION_ENDED_TEXT)
 
 
