@@ -203,8 +203,30 @@ for message in consumer:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("setup", "body", "expected"),
-    [("", "1 / 0", "RETRY"), ("atexit.register(connection.close)", "1 / 0", "RETRY"), ("", "sys.exit(0)", "ACCEPT")],
+    [
+        ("", "1 / 0", "RETRY"),
+        ("atexit.register(connection.close)", "1 / 0", "RETRY"),
+        ("sys.excepthook = lambda *_: connection.close()", "1 / 0", "RETRY"),
+        ("", "sys.exit(0)", "ACCEPT"),
+    ],
 )
 def test_exit_hook_returns_message_after_uncaught_exception(setup: str, body: str, expected: str) -> None:
     command = [sys.executable, "-c", PROGRAM.format(setup=setup, body=body)]
     assert subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT).stdout.split() == [expected]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["connection.close()", ""])
+def test_unrelated_error_at_interactive_prompt_is_no_failure(ending: str) -> None:
+    lines = PROGRAM.format(setup="", body="break") + f"\n1 / 0\n{ending}\n"
+    result = subprocess.run([sys.executable, "-i"], input=lines, capture_output=True, text=True, timeout=TIMEOUT)
+    assert result.stdout.split()[-1] == "ACCEPT"
+
+
+def test_error_that_a_test_runner_recorded_is_no_failure(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    next(shop.consumer)
+    with pytest.raises(KeyError) as caught:
+        raise KeyError
+    monkeypatch.setattr(sys, "last_value", caught.value, raising=False)
+    monkeypatch.setattr(sys, "last_traceback", caught.tb, raising=False)
+    assert shop.left() == ACKNOWLEDGED

@@ -16,8 +16,8 @@ def closing_after_failure(handled: BaseException | None) -> bool:
     `sys.exit(0)` is no failure, unless it was called while another exception was being handled.
     """
     error = sys.exception()
-    if error is None and threading.current_thread() is threading.main_thread() and not threading.main_thread().is_alive():
-        error = getattr(sys, "last_value", None)  # an exit hook is running, and this uncaught exception ended the program
+    if error is None and threading.current_thread() is threading.main_thread():
+        error = _fatal_exception()
     earlier = {id(context) for context in _with_contexts(handled)}
     for context in _with_contexts(error):
         if id(context) in earlier:
@@ -25,6 +25,18 @@ def closing_after_failure(handled: BaseException | None) -> bool:
         if not (isinstance(context, SystemExit) and context.code in (0, None)):
             return True
     return False
+
+
+def _fatal_exception() -> BaseException | None:
+    """Return the uncaught exception that is ending the program, while `sys.excepthook` or an exit hook runs.
+
+    An interactive prompt and pytest also set `sys.last_value`, but continue. A prompt defines `sys.ps1`, and an exception that
+    pytest caught has not reached the outermost frame.
+    """
+    trace = getattr(sys, "last_traceback", None)
+    if trace is None or trace.tb_frame.f_back is not None or hasattr(sys, "ps1"):
+        return None
+    return getattr(sys, "last_value", None)
 
 
 def _with_contexts(error: BaseException | None) -> Iterator[BaseException]:
