@@ -51,6 +51,10 @@ def open_history(url: Url, *, namespace: str | None = None, operation_timeout: D
 
 
 def _open(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+    if hasattr(url, "render_as_string"):
+        raise ConfigurationError(
+            f"history: got SQLAlchemy's URL object; pass SqlHistory(engine) as the history, or a URL as a string: {URL_FORMS}"
+        )
     if not isinstance(url, str) or not url:
         raise ConfigurationError(
             f"history: got {'an empty string' if url == '' else type(url).__name__}; expected a URL: {URL_FORMS}"

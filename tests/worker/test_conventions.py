@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 import yarl
 from pydantic import AmqpDsn, AnyUrl, SecretStr
+from sqlalchemy import make_url
 
 from jmsclient import ConfigurationError, Worker, connect
 from jmsclient.cli.loader import load_worker
@@ -106,3 +107,8 @@ def test_lifespan_may_take_no_parameter(jms):
         jms.run(worker)
         jms.stop()
     assert entered == ["plain", "async", "Worker", "plain"]
+
+
+def test_sqlalchemy_url_is_refused_with_advice():
+    with pytest.raises(ConfigurationError, match=r"SQLAlchemy's URL object; pass SqlHistory\(engine\).*as a string"):
+        open_history(make_url("sqlite://"))
