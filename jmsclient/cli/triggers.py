@@ -98,7 +98,7 @@ def _change_state(verb: str, names: tuple[str, ...], everything: bool, control: 
     if everything == bool(names):
         raise click.UsageError(f"{verb}: give one NAME or more, or --all")
     for status in _request(control, verb, names, grace):
-        reason = f" ({status['reason']})" if status["reason"] else ""
+        reason = f" ({status['reason']})" if status["reason"] and status["reason"] != status["state"] else ""
         echo(f"{display_name(status['name'])} is {status['state']}{reason}")
 
 

@@ -27,7 +27,7 @@ def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine
     running = jmsclient.start("run", "app:worker", "--control", "worker.sock")
     running.wait_for("runs orders")
     control = ("--control", "worker.sock")
-    for verb, state in (("suspend", "suspended (application)"), ("disable", "disabled (disabled)")):
+    for verb, state in (("suspend", "suspended (application)"), ("disable", "disabled")):
         result = jmsclient("triggers", verb, NAME, *control)
         assert (result.returncode, result.stdout) == (0, f"orders is {state}\n"), result.stderr
         assert jmsclient("send", "orders", verb, "--url", STORE).returncode == 0
