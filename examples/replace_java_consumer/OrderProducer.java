@@ -20,6 +20,8 @@ public class OrderProducer {
             Queue orders = context.createQueue("SHOP.ORDERS");
             Queue confirmations = context.createTemporaryQueue();
             JMSProducer shop = context.createProducer().setJMSReplyTo(confirmations);
+            // On Artemis, the producers of one context share their delivery mode.
+            shop.setDeliveryMode(DeliveryMode.PERSISTENT);
             shop.setProperty("OrderNo", "A-1").send(orders, order("tea"));
             shop.setProperty("OrderNo", "A-1").send(orders, order("tea"));
             shop.setProperty("OrderNo", "A-2").send(orders, order("coffee"));

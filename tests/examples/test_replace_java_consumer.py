@@ -31,7 +31,9 @@ def test_embedded_demo_prints_what_the_readme_shows(tmp_path):
 
 @pytest.mark.real
 def test_java_producer_is_served_over_tls(broker, tmp_path):
-    shutil.copy(FOLDER / "ledger_service.py", tmp_path)
+    service, reply = (FOLDER / "ledger_service.py").read_text(encoding="utf-8"), "    delivery.reply("
+    report = '    with open("persistent.txt", "a") as file: print(delivery.message.persistent, file=file)\n'
+    (tmp_path / "ledger_service.py").write_text(service.replace(reply, report + reply), encoding="utf-8")
     shutil.copytree(broker.certificates, tmp_path, dirs_exist_ok=True)
     (tmp_path / "lib").symlink_to(broker.jars)
     settings = (FOLDER / "jmsclient.toml").read_text().replace("61616", str(broker.tls_port)).replace('"app"', f'"{broker.user}"')
@@ -49,6 +51,7 @@ def test_java_producer_is_served_over_tls(broker, tmp_path):
         deployment.stop(worker, signal.SIGTERM)
     log = deployment.log.read_text()
     assert re.findall(r"price of \w+ is \d+", log) == OUTPUT[:2]
+    assert (tmp_path / "persistent.txt").read_text().split() == ["True", "True"]
     assert "Read ahead is used" in log
     assert "WARNING" not in log
     assert (tmp_path / "ledger.txt").read_text() == "A-1 2 tea\nA-2 2 coffee\n"
