@@ -41,7 +41,8 @@ MAY_HAVE_UNSENT_MESSAGES = frozenset(
 """The reasons for which a handler may have done its work, while its outgoing messages were neither sent nor stored."""
 UNSENT_MESSAGES_WARNING = (
     "if the handler sends or replies, its work may be done although its messages were not sent. "
-    "--duplicate does not send them, and --new repeats the work. Send missing messages yourself; outbox=True prevents this case"
+    "--duplicate does not send them, and --new repeats the work. Send missing messages yourself. "
+    "outbox=True prevents this case only if the handler's work commits in the history's database transaction"
 )
 
 
