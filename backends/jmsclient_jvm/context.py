@@ -35,6 +35,8 @@ from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
 
 TRANSACTED, AUTO, CLIENT = 0, 1, 2
 """The JMS session modes."""
+_client_id_holders: set[JvmContext] = set()
+"""The connections of this process that have, or are asking for, a client id."""
 
 
 class JvmContext:
@@ -54,6 +56,7 @@ class JvmContext:
         self.failure: str | None = None
         self.pending: set[SignalSafeFuture[Any]] = set()
         self.sessions = SessionSupply(self)
+        self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.dependents: set[Any] = set()
         """Java objects to close before the connection."""
@@ -80,14 +83,32 @@ class JvmContext:
         self.prefetches = settings.may_prefetch and self.profile.prefetches(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
+        self.has_contacted_broker = True
         self.connection = self._create_connection(factory)
         if endpoint.client_id is not None:
-            self.connection.setClientID(endpoint.client_id)
+            self._set_client_id(endpoint.client_id)
         self._start(self.connection)
         self.has_transactions = settings.transactions and self._supports_transactions()
         self.receive_mode = TRANSACTED if self.has_transactions else CLIENT
         if not self.has_transactions:
             self.create_session(CLIENT).close()
+
+    def _set_client_id(self, client_id: str) -> None:
+        """Claim the client id. An attempt that timed out goes on in its thread, and must not make the next one fail for good."""
+        is_being_released = any(
+            other.failure is not None and other.endpoint.client_id == client_id for other in _client_id_holders.copy()
+        )
+        _client_id_holders.add(self)  # before the check, so that the next attempt sees every attempt that passed it
+        self.check()
+        try:
+            self.connection.setClientID(client_id)
+        except self.api.InvalidClientIDException:
+            _client_id_holders.discard(self)
+            if not is_being_released:
+                raise
+            raise ConnectionLostError(
+                f"{self.endpoint}: an earlier connection of this process is still releasing the client id {client_id!r}; try again"
+            ) from None
 
     def _check_clear_text(self, hosts: list[str]) -> None:
         """Warn if a password would reach one of these hosts, which are used without TLS."""
@@ -185,6 +206,7 @@ class JvmContext:
         connection, self.connection = self.connection, None
         if connection is not None:
             self.close_connection(connection)
+        _client_id_holders.discard(self)
         if self.naming is not None:
             with suppress(jpype.JException):
                 self.naming.close()

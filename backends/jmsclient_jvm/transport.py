@@ -27,6 +27,8 @@ from jmsclient_jvm.temporaries import TemporaryDestinations
 from jmsclient_jvm.threads import EXIT_TIMEOUT, STARTING_EXIT_TIMEOUT, JavaThread
 
 T = TypeVar("T")
+DIAGNOSIS_SECONDS = 5.0
+"""How long before a connection attempt's deadline the search for a cause begins."""
 
 
 class JvmTransport(Transport):
@@ -48,13 +50,33 @@ class JvmTransport(Transport):
             self._thread.exit_timeout = STARTING_EXIT_TIMEOUT
         try:
             self._thread.start()
-            if not connected.wait_until(deadline):
-                advice = self.context.profile.timeout_advice
-                raise ConnectionLostError(f"{endpoint}: the Java client did not connect in time; {advice}")
-            connected.wait(None)
+            self._wait_for(connected, deadline)
         except BaseException:
             self._end()
             raise
+
+    def _wait_for(self, connected: SignalSafeFuture[None], deadline: float | None) -> None:
+        """Wait for the connection. Shortly before the deadline, look for a cause that the client has not reported."""
+        context, clock = self.context, self.context.clock
+        cause: JmsClientError | None = None
+
+        def find_cause() -> None:
+            nonlocal cause
+            attach_thread()
+            try:
+                with suppress(jpype.JException):
+                    cause = context.profile.timeout_cause(context.endpoint)
+            finally:
+                detach_thread()
+
+        if remaining := clock.remaining(deadline):
+            is_late = not connected.wait_until(clock.deadline(max(remaining / 2, remaining - DIAGNOSIS_SECONDS)))
+            if is_late and context.has_contacted_broker:
+                JavaThread("diagnosis", find_cause, lambda: None).start()
+        if not connected.wait_until(deadline):
+            advice = context.profile.timeout_advice
+            raise cause or ConnectionLostError(f"{context.endpoint}: the Java client did not connect in time; {advice}")
+        connected.wait(None)
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:
         self.context.check()

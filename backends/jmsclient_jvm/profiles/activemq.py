@@ -50,7 +50,7 @@ class _ActiveMqProfile(Profile):
                 raise ConfigurationError("set.brokerURL replaces the URL's host and tls=yes; remove one of the two parameters")
             _warn_of_unused_host(endpoint, server, own_url)
         if self._tls is not None:
-            self.timeout_advice = f"remove tls=yes if that port does not use TLS, {self.timeout_advice}"
+            self.timeout_advice = f"{self.timeout_advice}; if that port does not use TLS, remove tls=yes"
             return {"factory": self._tls_factory_class, "set.brokerURL": self._tls_url.format(server), **options}
         self.tls_advice = "add tls=yes"
         self.timeout_advice = f"add tls=yes if that port uses TLS, {self.timeout_advice}"
@@ -71,11 +71,14 @@ class _ActiveMqProfile(Profile):
         if self._tls is None or self._stores is None:
             may_need_tls = endpoint.scheme in self.schemes and _HUNG_UP.search(str(error))
             return ConnectionLostError(f"{error}; add tls=yes if that port uses TLS") if may_need_tls else error
+        return tls_error(exception, self._tls, str(endpoint)) or self.timeout_cause(endpoint) or error
+
+    def timeout_cause(self, endpoint: Endpoint) -> JmsClientError | None:
+        """Repeat the TLS handshake, because Artemis's client waits out its `callTimeout` after its certificate is refused."""
+        if self._tls is None or self._stores is None:
+            return None
         host, _, port = self._server.rpartition(":")
-        sockets, peer = self._stores.socket_factory(()), str(endpoint)
-        return (
-            tls_error(exception, self._tls, peer) or handshake_error(sockets, host.strip("[]"), int(port), self._tls, peer) or error
-        )
+        return handshake_error(self._stores.socket_factory(()), host.strip("[]"), int(port), self._tls, str(endpoint))
 
 
 class ArtemisProfile(_ActiveMqProfile):

@@ -86,6 +86,10 @@ class Profile:
         """Return the error to raise for a failed connection attempt. `error` is the translation of the Java exception."""
         return error
 
+    def timeout_cause(self, endpoint: Endpoint) -> JmsClientError | None:
+        """Return the error that explains why the client is still connecting, or None. Runs in a thread of its own."""
+        return None
+
     def acknowledgement_transaction(self, session: Any) -> Any:
         """Return the Java object on which to call `commit`, so that the broker confirms a session's individual acknowledgements."""
         return session

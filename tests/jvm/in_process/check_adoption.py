@@ -1,12 +1,15 @@
 """A trigger takes over the durable subscription of another program on the provider at JVM_URL."""
 
 import os
+import threading
 import uuid
 
 import pytest
 
-from jmsclient import IllegalStateError, Worker, WorkerOptions, connect
-from tests.support.waiting import wait_until
+from jmsclient import ConnectionLostError, IllegalStateError, Worker, WorkerOptions, connect
+from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.transport import JvmTransport
+from tests.support.waiting import TIMEOUT, wait_until
 
 URL = os.environ["JVM_URL"]
 
@@ -33,3 +36,35 @@ def test_error_for_a_client_id_in_use_says_to_stop_its_user():
     client_id = f"c{uuid.uuid4().hex}"
     with connect(URL, client_id=client_id), pytest.raises(IllegalStateError, match="stop the other user of this client id"):
         connect(URL, client_id=client_id)
+
+
+@pytest.mark.parametrize("slow_step", ["_create_connection", "_start"], ids=["before the id is set", "after the id is set"])
+def test_attempt_that_timed_out_does_not_take_the_client_id_from_a_retry(monkeypatch, slow_step):
+    client_id, attempts = f"c{uuid.uuid4().hex}", []
+    stalled, resume = threading.Event(), threading.Event()
+    original = getattr(JvmContext, slow_step)
+
+    def stall(context, argument):
+        stalled.set()
+        resume.wait(4 * TIMEOUT)
+        return original(context, argument)
+
+    def time_out(transport, *_):
+        attempts.append(transport)
+        assert stalled.wait(4 * TIMEOUT)
+        raise ConnectionLostError("timed out")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(JvmContext, slow_step, stall)
+        patch.setattr(JvmTransport, "_wait_for", time_out)
+        with pytest.raises(ConnectionLostError, match="timed out"):
+            connect(URL, client_id=client_id)
+    if slow_step == "_start":
+        with pytest.raises(ConnectionLostError, match="still releasing the client id"):  # a worker retries after this error
+            connect(URL, client_id=client_id)
+    started = []
+    attempts[0].context._start = started.append
+    resume.set()
+    attempts[0]._thread.join(TIMEOUT)
+    assert not started
+    connect(URL, client_id=client_id).close()

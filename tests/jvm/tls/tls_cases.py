@@ -143,6 +143,12 @@ def test_client_certificate_is_presented(server, client, files, cause):
     assert cause is None or cause in str(error)
 
 
+def test_refused_client_certificate_is_named_although_the_client_still_waits(server):
+    attempt(server, "artemis", "good", "ca_file=ca.pem", needs_certificate=True)  # sets the server up, and starts Java
+    with pytest.raises(ConfigurationError, match="requires a client certificate"):
+        connect(f"artemis://127.0.0.1:{server.server_address[1]}?tls=yes&ca_file=ca.pem&set.callTimeout=9000", request_timeout=8)
+
+
 @pytest.mark.parametrize(
     ("files", "cause"),
     [
