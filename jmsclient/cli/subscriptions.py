@@ -13,7 +13,7 @@ from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, t
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
 from jmsclient.settings import read_settings
-from jmsclient.transport.subscriptions import client_id_of, name_on_broker
+from jmsclient.transport.subscriptions import client_id_of, name_on_broker, without_suffix
 
 if TYPE_CHECKING:
     from jmsclient.jms.connection import Connection
@@ -34,7 +34,7 @@ def list_subscriptions(name: str | None, client_id: str | None, url: str | None,
     """Show the backlog of subscription NAME, or of all subscriptions. RabbitMQ needs NAME."""
     with open_connection(url, "subscriptions list", client_id=client_id) as connection:
         try:
-            found = sorted(connection.administration.subscriptions(name), key=lambda info: (info.name, info.client_id or ""))
+            found = sorted(_find(connection, name), key=lambda info: (info.name, info.client_id or ""))
         except UnsupportedFeatureError as error:
             raise UnsupportedFeatureError(
                 f"{error}; see the broker's own console. Before you adopt a subscription, copy its selector exactly from there "
@@ -85,9 +85,19 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
             if capabilities.verifies_subscriptions:
                 raise
             raise InvalidDestinationError(
-                f"{error}; for a trigger's subscription, give its --topic and --selector, and --client-id if its worker has one"
+                f"{error}; for a trigger's subscription, give its --topic topic:///NAME, its --selector if it has one, "
+                "and --client-id if its worker has one"
             ) from error
     echo(f"subscription {name!r} was deleted")
+
+
+def _find(connection: Connection, name: str | None) -> list[SubscriptionInfo]:
+    """Return the subscriptions with this name, or else those that have it with a suffix, as a Java client's triggers do."""
+    found = connection.administration.subscriptions(name)
+    if name is not None and not found:
+        with suppress(UnsupportedFeatureError):  # RabbitMQ cannot list all subscriptions
+            return [info for info in connection.administration.subscriptions() if without_suffix(info.name) == name]
+    return found
 
 
 def _describe_backlog(connection: Connection, name: str) -> str:

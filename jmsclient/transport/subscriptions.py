@@ -9,6 +9,7 @@ that adopts a subscription uses its exact name, and so has only the first protec
 from __future__ import annotations
 
 import hashlib
+import re
 
 from jmsclient.destination import Destination
 from jmsclient.errors import ConfigurationError
@@ -23,6 +24,11 @@ def name_on_broker(name: str, topic: Destination, selector: str | None, capabili
         return name
     definition = f"{topic.route}\n{(selector or '').strip()}".encode(errors="surrogatepass")
     return f"{name}-{hashlib.sha256(definition).hexdigest()[:8]}"
+
+
+def without_suffix(name: str) -> str:
+    """Return a subscription's name without the suffix that `name_on_broker` may have added."""
+    return re.sub(r"-[0-9a-f]{8}\Z", "", name)
 
 
 def client_id_of(name: str) -> str:

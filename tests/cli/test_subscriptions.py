@@ -116,6 +116,14 @@ def test_unsubscribe_asks_first_and_list_shows_a_table(shop):
 
 
 @on("embedded")
+def test_list_finds_a_name_with_the_suffix_of_a_java_client(shop):
+    for name in ("billing-66df2f4a", "billing-eu", "billing-eu-66df2f4a"):
+        shop.subscribe(name)
+    (row,) = json_lines(shop.run("subscriptions", "list", "billing", "--format", "json"))
+    assert row["subscription"] == "billing-66df2f4a"
+
+
+@on("embedded")
 def test_unsubscribe_takes_the_client_id_from_the_settings(shop, jmsclient):
     for client_id in ("one", "two", "three"):
         shop.subscribe(shop.billing, client_id=client_id, adopt="unshared")
@@ -166,7 +174,7 @@ def test_changed_selector_leaves_an_unverifiable_subscription_alone(shop, caplog
     with shop.worker(shop.billing), shop.expecting((shop.billing, "1")):
         pass
     shop.run(*warning.partition("then run: jmsclient ")[2].split(), "--yes")
-    assert "give its --topic" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=2)
+    assert "give its --topic topic:///NAME" in shop.run("subscriptions", "unsubscribe", shop.billing, "--yes", code=2)
     shop.run("subscriptions", "unsubscribe", shop.billing, "--topic", shop.topic, "--selector", "region = 'US'", "--yes")
 
 
