@@ -104,6 +104,8 @@ class WorkerRun:
         """The broker connections, as one transport. None until the broker is reached, and after the stop."""
         self.connection_error: ConnectionLostError | None = None
         """Set when the connection is permanently lost."""
+        self.report = StopReport(())
+        """The report that `Worker.run` returns. Empty until the stop."""
         self._config = config
         self._name = name
         self._middleware = middleware
@@ -115,7 +117,6 @@ class WorkerRun:
         self._requested_graces: list[float] = []
         self._wakeup = self._clock.wakeup()
         self._finished = self._clock.wakeup()
-        self._report = StopReport(())
         self._watchdog = InlineWatchdog(name, self._clock)
         self._loops = WorkerLoops(name, self.triggers)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
@@ -178,8 +179,7 @@ class WorkerRun:
         try:
             self._open(settings)
         except BaseException:
-            self._close(0.0)
-            self._stop_journal()
+            self.stop(self.requested_grace if self.triggers else 0.0)  # the open triggers may already run handlers
             raise
         if not self._blocking:
             _started_runs.add(self)
@@ -417,7 +417,7 @@ class WorkerRun:
         finally:
             self._stop_journal()
         if self.thread is not None:
-            self._report = report
+            self.report = report
         return report
 
     def finish(self) -> None:
@@ -429,7 +429,7 @@ class WorkerRun:
         """Wait until `Worker.run` returns on its thread, and return the stop report."""
         self._finished.wait()
         self._finished.wake()  # wake the next waiting thread
-        return self._report
+        return self.report
 
     def _stop_triggers(self, grace: float | None) -> None:
         grace = self._default_grace if grace is None else grace

@@ -54,11 +54,17 @@ class StopSignalHandlers(ABC):
         return signal.SIG_DFL
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        now = SYSTEM_CLOCK.monotonic()
-        if now - self._received_at >= (HANGUP_ECHO if number in HANGUP_SIGNALS else SIGNAL_ECHO):
-            self._received_at = now
-            self._received += 1
+        if self._count_request(number):
             self._on_request(number)
+
+    def _count_request(self, number: int) -> bool:
+        """Count a signal as a new request, or return False if it belongs to the last one."""
+        now = SYSTEM_CLOCK.monotonic()
+        if now - self._received_at < (HANGUP_ECHO if number in HANGUP_SIGNALS else SIGNAL_ECHO):
+            return False
+        self._received_at = now
+        self._received += 1
+        return True
 
     def _handled_signals(self) -> set[signal.Signals]:
         return {number for number in self._previous_handlers if signal.getsignal(number) == self._handle}
@@ -82,8 +88,9 @@ class StopSignalHandlers(ABC):
 class RaisingSignalHandlers(StopSignalHandlers):
     """Interrupts `Worker.run` with KeyboardInterrupt at Ctrl-C, and with SystemExit at SIGTERM.
 
-    It replaces no handler of the program, and does nothing outside the main thread. With `blocks_loop`, it replaces the event
-    loop's handlers, which only schedule work on the loop that the caller blocks.
+    If the program has its own handler, that handler gets every signal instead, and may raise those exceptions once per request.
+    This class does nothing outside the main thread. With `blocks_loop`, it replaces the event loop's handlers, which only schedule
+    work on the loop that the caller blocks.
     """
 
     def __init__(self, *, blocks_loop: bool) -> None:
@@ -92,7 +99,7 @@ class RaisingSignalHandlers(StopSignalHandlers):
 
     @classmethod
     def after_interrupt(cls) -> Self:
-        """Return handlers that count a Ctrl-C which Python has just raised as the first request."""
+        """Return handlers that count the KeyboardInterrupt or SystemExit which was just raised as the first request."""
         handlers = cls(blocks_loop=False)
         handlers._received, handlers._received_at = 1, SYSTEM_CLOCK.monotonic()
         return handlers
@@ -102,12 +109,30 @@ class RaisingSignalHandlers(StopSignalHandlers):
 
     def _may_replace(self, number: int) -> bool:
         handler = signal.getsignal(number)
-        if self._blocks_loop and _belongs_to_loop(handler):
-            return True
-        return handler is signal.default_int_handler if number == signal.SIGINT else is_unhandled(number)
+        if _belongs_to_loop(handler):
+            return self._blocks_loop
+        return callable(handler) or (number != signal.SIGINT and is_unhandled(number))
+
+    def _program_handler(self, number: int) -> Any:
+        """Return the function that handled the signal before, unless it is the event loop's. Otherwise return None."""
+        handler = self._previous_handlers.get(signal.Signals(number))
+        return handler if callable(handler) and not _belongs_to_loop(handler) else None
 
     def _handler_in_child(self, number: signal.Signals) -> Any:
-        return signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
+        return self._program_handler(number) or (signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+    def _handle(self, number: int, frame: FrameType | None) -> None:
+        handler = self._program_handler(number)
+        if handler is None:
+            super()._handle(number, frame)
+            return
+        received = self._received
+        try:
+            handler(number, frame)
+        except (KeyboardInterrupt, SystemExit):
+            # If the count has changed, a second signal has interrupted the handler, and its exception must get through.
+            if self._received != received or self._count_request(number):
+                raise
 
     def _on_request(self, number: int) -> None:
         if number == signal.SIGINT:

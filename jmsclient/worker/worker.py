@@ -312,7 +312,7 @@ class Worker:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        with RaisingSignalHandlers.after_interrupt() if isinstance(error, KeyboardInterrupt) else nullcontext():
+        with RaisingSignalHandlers.after_interrupt() if isinstance(error, KeyboardInterrupt | SystemExit) else nullcontext():
             self.stop()
 
     # -- in an asyncio application ----------------------------------------------------------------------------------
@@ -388,7 +388,7 @@ class Worker:
             try:
                 run.start()
             except StoppedEarly:
-                return StopReport(())
+                return run.report
             try:
                 run.unblock_application()
                 self.wait()

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import sys
 import threading
+from contextlib import nullcontext
 from uuid import uuid4
 
 import pytest
@@ -117,6 +118,35 @@ def test_echo_of_a_ctrl_c_does_not_interrupt_the_end_of_a_with_block(monkeypatch
         signal.raise_signal(signal.SIGINT)
     assert [report.clean for report in reports] == [True]
     assert (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)) == (signal.SIG_DFL, signal.default_int_handler)
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize("echo", [signal.SIGTERM, signal.SIGINT])
+def test_echo_of_a_signal_at_which_the_program_exits_does_not_interrupt_the_stop(signalled, monkeypatch, echo, in_block):
+    monkeypatch.setattr(signal_handlers, "SIGNAL_ECHO", TIMEOUT)
+    worker, finished = signalled(signal.SIGTERM)
+    stop = worker.stop
+    monkeypatch.setattr(worker, "stop", lambda grace=None: signal.raise_signal(echo) or stop(grace))
+    signal.signal(signal.SIGTERM, handler := lambda *_: sys.exit(7))
+    with pytest.raises(SystemExit, match="7"), worker if in_block else nullcontext():
+        (worker.wait if in_block else worker.run)()
+    assert (finished, signal.getsignal(signal.SIGTERM)) == ([True], handler)
+
+
+def test_program_exits_when_an_echo_interrupts_its_handler_and_again_at_a_later_signal(monkeypatch):
+    echoes = [signal.SIGTERM]
+
+    def leave(*_):
+        if echoes:
+            signal.raise_signal(echoes.pop())
+        sys.exit(7)
+
+    signal.signal(signal.SIGTERM, leave)
+    with RaisingSignalHandlers(blocks_loop=False):
+        for seconds in (TIMEOUT, 0):
+            monkeypatch.setattr(signal_handlers, "SIGNAL_ECHO", seconds)
+            with pytest.raises(SystemExit, match="7"):
+                signal.raise_signal(signal.SIGTERM)
 
 
 def test_run_works_outside_the_main_thread():

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -132,8 +133,38 @@ def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: 
         worker = Worker(backend.url)
         for name in ("one", "two", "three"):
             worker.trigger(Q, name=name, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
-        assert worker.run().lines() == []
+        assert len(worker.run().triggers) == 1
         assert started == ["one"]
+        assert open_resources(worker) == []
+
+
+@pytest.mark.parametrize("error", [None, KeyboardInterrupt, ConnectionLostError])
+def test_interrupted_start_lets_the_handlers_of_open_triggers_finish(
+    monkeypatch: pytest.MonkeyPatch, error: type[BaseException] | None
+) -> None:
+    began, start = threading.Event(), RunningTrigger.start
+
+    def starting(declaration: Any, *arguments: Any, **settings: Any) -> RunningTrigger:
+        if declaration.name == "two":
+            backend.deliver(Q, "a")
+            assert began.wait(30.0)
+            if error is not None:
+                raise error("interrupted")
+            worker.request_stop()
+        return start(declaration, *arguments, **settings)
+
+    async def book() -> None:
+        began.set()
+        await asyncio.sleep(0.2)  # a stop without grace cancels this
+
+    monkeypatch.setattr(RunningTrigger, "start", starting)
+    with ScriptedBackend() as backend:
+        worker = Worker(backend.url, history="memory:")
+        for name in (Q, "two", "three"):
+            worker.trigger(name, name=name, in_doubt="acknowledge")(book)
+        with pytest.raises(error) if error else nullcontext():
+            assert worker.run().clean
+        assert [settlement.outcome.verb.value for settlement in backend.settlements] == ["accept"]
         assert open_resources(worker) == []
 
 
