@@ -31,9 +31,12 @@ class AiomysqlDriver(AsyncDriver, MysqlDriver):
                 ("SELECT", "SHOW", "EXPLAIN")
             ):  # a cursor would turn the server's notes into Python warnings
                 return None, (), await self.raw.query(statement)
-            async with aiomysql.Cursor(self.raw) as cursor:
+            # MySQL warns that this table is deprecated, but its successor can be turned off. An unbuffered cursor ignores warnings.
+            is_deprecated = statement.startswith("SELECT 1 FROM information_schema.processlist")
+            async with (aiomysql.SSCursor if is_deprecated else aiomysql.Cursor)(self.raw) as cursor:
                 await cursor.execute(statement)
-                return cursor.description, await cursor.fetchall(), cursor.rowcount
+                rows = await cursor.fetchall()
+                return cursor.description, rows, len(rows)
 
         return self.wait(query)
 
