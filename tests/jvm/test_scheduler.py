@@ -126,6 +126,18 @@ def test_empty_poll_frees_the_messages_that_are_reserved_for_busy_consumers():
     assert [arrival.record.session.consumer for arrival in model.unsettled] == [None] * 3
 
 
+def test_committing_session_polls_again_beside_a_waiting_poll():
+    """The broker may reserve the next message of a group, or of an exclusive queue, for that session's consumer."""
+    model = Model(1)
+    model.request(8, steps=2)
+    model.scheduler.slow_down()
+    model.step()
+    [arrival], [waiting] = model.unsettled, model.scheduler.polls
+    model.settle([arrival])
+    model.plan()
+    assert list(model.scheduler.polls) == [waiting, arrival.record]
+
+
 def test_scarce_sessions_limit_those_in_use():
     model = Model(20)
     model.limits["max_in_use"] = 3

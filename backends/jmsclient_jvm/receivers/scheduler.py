@@ -179,7 +179,9 @@ class SessionScheduler(Generic[S]):
                 self._await_redeliveries(record, now)
                 plan.to_finish.append(record)
             else:
-                limit = self._begin_poll(record, demand, group_size, now) if has_consumer and self._may_poll(demand) else 0
+                # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
+                may_poll = self._may_poll(demand) if self._keeps_order else demand > self.promised
+                limit = self._begin_poll(record, demand, group_size, now) if has_consumer and may_poll else 0
                 plan.tasks.append(Task(record, True, limit))
 
     def _lacks_session(self, demand: int, group_size: int) -> bool:
