@@ -18,6 +18,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
+import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
 
 /**
@@ -57,6 +58,7 @@ public final class MessageReader {
     private final List<byte[]> bodies = new ArrayList<>();
     private int bodyBytes;
     private byte[] raw;
+    private Object deliveryCount;
 
     /**
      * Takes the provider's Message interface, the prefixes of properties to leave out, and whether a batch may wait briefly
@@ -93,15 +95,20 @@ public final class MessageReader {
      */
     public byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge)
             throws Exception {
-        return receiveMany(source, milliseconds, limit, endsAtPersistent, acknowledge, BATCH_GAP_MILLISECONDS, MAX_BATCH_NANOSECONDS);
+        BooleanSupplier isLast = () -> endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"));
+        return receiveMany(source, milliseconds, limit, isLast, acknowledge, BATCH_GAP_MILLISECONDS, MAX_BATCH_NANOSECONDS);
     }
 
-    /** Returns up to `limit` messages that will be committed together, or null after the timeout. */
+    /**
+     * Returns up to `limit` messages that will be committed together, or null after the timeout. A redelivered message is the last
+     * one, so that the members of a group that was rolled back cannot use up each other's deliveries.
+     */
     byte[] receiveGroup(Object consumer, long milliseconds, int limit) throws Exception {
-        return receiveMany(consumer, milliseconds, limit, false, null, GROUP_GAP_MILLISECONDS, MAX_GROUP_NANOSECONDS);
+        BooleanSupplier isLast = () -> deliveryCount instanceof Integer && (Integer) deliveryCount > 1;
+        return receiveMany(consumer, milliseconds, limit, isLast, null, GROUP_GAP_MILLISECONDS, MAX_GROUP_NANOSECONDS);
     }
 
-    private byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge,
+    private byte[] receiveMany(Object source, long milliseconds, int limit, BooleanSupplier isLast, String acknowledge,
             long maxGap, long maxNanoseconds) throws Exception {
         failure = null;
         Object received = next(source, milliseconds, limit);
@@ -112,7 +119,7 @@ public final class MessageReader {
         long gap = mayWaitInBatch || source instanceof Inbox ? Math.min(milliseconds, maxGap) : 0;
         while (received != null) {
             append(received);
-            if (endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"))) break;
+            if (isLast.getAsBoolean()) break;
             callChain(chain);
             int left = limit - messages.size();
             if (left == 0 || json.length() + bodyBytes > MAX_BATCH_BYTES || System.nanoTime() - end > 0) break;
@@ -160,7 +167,8 @@ public final class MessageReader {
         messages.add(message = received);
         raw = EMPTY;
         for (String header : HEADERS) json.append(plain(optional(header))).append(',');
-        json.append(plain(optional("getIntProperty", DELIVERY_COUNT))).append(',').append(optional("getJMSReplyTo") != null);
+        deliveryCount = optional("getIntProperty", DELIVERY_COUNT);
+        json.append(plain(deliveryCount)).append(',').append(optional("getJMSReplyTo") != null);
         String properties = "{}", body = "\"message\",null", error = null;
         try {
             properties = entries("getPropertyNames", "getObjectProperty", this::isHidden);

@@ -73,7 +73,7 @@ def plan_lane(
         raise ConfigurationError(
             f"trigger {display_name(declaration.name)!r} needs {needed} unacknowledged messages at once, "
             f"but this connection allows {limit} per "
-            "consumer; lower concurrency, batch or prefetch, or raise the connection's limit"
+            "consumer; lower concurrency, batch or prefetch, or raise the connection's limit (sessions= in a Java client's URL)"
         )
     elif not capabilities.prefetch_by_default:
         sessions = _plan_sessions(declaration, limit, is_shareable=spec.kind in ("queue", "shared_durable"))
@@ -108,7 +108,7 @@ def _plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_sh
         limit=limit,
         concurrency=declaration.capacity if is_parallel else 1,
         may_receive_ahead=is_parallel and declaration.durable and declaration.batch == 1 and needed < limit,
-        may_group=is_shareable and declaration.batch > 1 and has_history and declaration.on_error != "redeliver",
+        may_group=is_shareable and declaration.batch > 1 and declaration.durable and declaration.on_error != "redeliver",
     )
 
 

@@ -145,8 +145,8 @@ def test_waiting_for_another_worker_uses_up_no_delivery(manager, session, histor
 @pytest.mark.parametrize(
     ("options", "is_grouped"), [({}, True), ({"concurrency": 2}, True), ({"on_error": "redeliver"}, False)], ids=str
 )
-def test_batch_shares_one_session_and_one_commit(manager, options, is_grouped):
-    worker, done, commits = Worker(URL, history="memory:"), [], []
+def test_batch_shares_one_session_and_one_commit(manager, history, options, is_grouped):
+    worker, done, commits = Worker(URL, history=history), [], []
 
     @worker.trigger("ORDERS", batch=20, batch_wait=5, **options)
     def book(orders: list[str]):
@@ -162,9 +162,9 @@ def test_batch_shares_one_session_and_one_commit(manager, options, is_grouped):
 
 
 @pytest.mark.rule("IF-45")
-def test_rollback_of_a_batch_repeats_no_handler_and_raises_each_count_once(manager):
+def test_rollback_of_a_batch_repeats_no_handler_and_raises_each_count_once(manager, history):
     """An exhausted retry suspends the trigger and releases its message, which rolls back the accepted members too."""
-    worker, runs = Worker(URL, history="memory:"), []
+    worker, runs = Worker(URL, history=history), []
 
     @worker.trigger("ORDERS", name="book", batch=5, batch_wait=5, on_retry_failure="suspend")
     def book(orders: list[str], deliveries: list[Delivery]):
@@ -181,9 +181,27 @@ def test_rollback_of_a_batch_repeats_no_handler_and_raises_each_count_once(manag
     assert (trigger.counters["duplicate"], manager.depth("ORDERS")) == (4, 0)
 
 
+@pytest.mark.rule("IF-45")
+@pytest.mark.parametrize("is_durable", [True, False])
+def test_finished_members_of_a_batch_leave_the_queue_although_one_waits_at_each_stop(manager, history, is_durable):
+    def book(orders: list[str], deliveries: list[Delivery]):
+        for order, delivery in zip(orders, deliveries, strict=True):
+            runs.append(order)
+            if order == "4":
+                delivery.fail(TransientError("later"))
+
+    texts, runs = fill(5), []
+    for start in (1, 2):
+        worker = Worker(URL, history=history if is_durable else "memory:")
+        worker.trigger("ORDERS", batch=5, batch_wait=0.2, ordered=False, retry=Retry(9, first=60))(book)
+        with worker:
+            wait_until(lambda start=start: runs.count("4") == start)
+    assert (sorted(runs), manager.depth("ORDERS")) == ([*texts, "4"], 1)
+
+
 @pytest.mark.parametrize("options", [{"concurrency": 4}, {"batch": 4}], ids=str)
-def test_failed_commits_and_receives_repeat_no_handler(manager, options):
-    worker, done = Worker(URL, history="memory:"), []
+def test_failed_commits_and_receives_repeat_no_handler(manager, history, options):
+    worker, done = Worker(URL, history=history), []
 
     def book(order: str):
         done.append(order)

@@ -66,8 +66,8 @@ def test_durable_subscription_runs_messages_concurrently(connection, queue):
     )
 
 
-def test_batches_keep_the_order_and_their_sends_arrive_whole(connection, queue):
-    worker, session = Worker(URL, history="memory:"), connection.create_session()
+def test_batches_keep_the_order_and_their_sends_arrive_whole(connection, queue, tmp_path):
+    worker, session = Worker(URL, history=f"sqlite:{tmp_path}/history.db"), connection.create_session()
 
     @worker.trigger(queue, batch=5)
     def forward(texts: list[str], deliveries: list[Delivery]) -> None:
