@@ -216,11 +216,11 @@ def test_exit_hook_returns_message_after_uncaught_exception(setup: str, body: st
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("ending", ["connection.close()", ""])
-def test_unrelated_error_at_interactive_prompt_is_no_failure(ending: str) -> None:
-    lines = PROGRAM.format(setup="", body="break") + f"\n1 / 0\n{ending}\n"
+@pytest.mark.parametrize(("body", "ending", "expected"), [("break", "1 / 0\nconnection.close()", "ACCEPT"), ("1 / 0", "", "RETRY")])
+def test_error_at_interactive_prompt_counts_only_at_exit(body: str, ending: str, expected: str) -> None:
+    lines = PROGRAM.format(setup="", body=body) + f"\n{ending}\n"
     result = subprocess.run([sys.executable, "-i"], input=lines, capture_output=True, text=True, timeout=TIMEOUT)
-    assert result.stdout.split()[-1] == "ACCEPT"
+    assert result.stdout.split()[-1] == expected
 
 
 def test_error_that_a_test_runner_recorded_is_no_failure(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:

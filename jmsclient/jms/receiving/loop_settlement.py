@@ -31,10 +31,11 @@ def _fatal_exception() -> BaseException | None:
     """Return the uncaught exception that is ending the program, while `sys.excepthook` or an exit hook runs.
 
     An interactive prompt and pytest also set `sys.last_value`, but continue. A prompt defines `sys.ps1`, and an exception that
-    pytest caught has not reached the outermost frame.
+    pytest caught has not reached the outermost frame. Once the program exits, any recorded exception counts, because it may have
+    interrupted the loop.
     """
     trace = getattr(sys, "last_traceback", None)
-    if trace is None or trace.tb_frame.f_back is not None or hasattr(sys, "ps1"):
+    if threading.main_thread().is_alive() and (trace is None or trace.tb_frame.f_back is not None or hasattr(sys, "ps1")):
         return None
     return getattr(sys, "last_value", None)
 
