@@ -109,6 +109,12 @@ def damage_error(text: str) -> sqlite3.DatabaseError:
     return error
 
 
+def check_before_migration(connection: sqlite3.Connection) -> None:
+    """Raise sqlite3.DatabaseError if the file's pages are damaged, because a migration could then overwrite readable rows."""
+    if (result := connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]) != "ok":
+        raise damage_error(f"it is damaged, and was not migrated ({result.splitlines()[-1]})")
+
+
 def is_damage(error: Exception) -> bool:
     """Return whether one of `SQLITE_ERRORS` means that the file is damaged."""
     return isinstance(error, UnicodeDecodeError) or _result_code(error) == sqlite3.SQLITE_CORRUPT

@@ -182,3 +182,14 @@ def test_history_reports_a_lost_join_set_and_an_altered_due_time():
             history.exchange([join("b")])
         with pytest.raises(HistoryUnavailableError, match="its state is 'delayed1x'"):
             history.outbox.next_due(["orders"])
+
+
+@pytest.mark.parametrize("name", ["store-1", "store-3", "history-1"])
+def test_file_with_a_damaged_page_is_not_migrated(name):
+    path = Path(unpack(name, "PRAGMA wal_checkpoint(TRUNCATE)"))
+    data = bytearray(path.read_bytes())
+    data[105:107] = struct.pack(">H", 4090)  # the schema's page now counts its rows as free space
+    path.write_bytes(data)
+    with pytest.raises(StoreFormatError, match="was not migrated"):
+        connect(STORE) if name.startswith("store") else SqliteHistory(path)
+    assert path.read_bytes() == data

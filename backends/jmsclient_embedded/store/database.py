@@ -21,6 +21,7 @@ from jmsclient.system.migration import may_migrate
 from jmsclient.system.sqlite_files import (
     SQLITE_ERRORS,
     ReplacementDetector,
+    check_before_migration,
     damage_error,
     make_durable,
     never_close,
@@ -136,6 +137,8 @@ class Store:
                     connection = sqlite3.connect("", isolation_level=None, check_same_thread=False)
                     original.backup(connection)
             else:
+                if version < FORMAT:
+                    check_before_migration(connection)
                 record_name(connection, self.path)
             if version < 3:  # formats 1 and 2 have the same tables, so one script migrates both
                 connection.executescript(_MIGRATE_TO_3)

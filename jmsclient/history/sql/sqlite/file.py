@@ -16,7 +16,7 @@ from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.drivers import driver_of
 from jmsclient.history.sql.sqlite.row_checks import checked_row
 from jmsclient.system.boot_clock import BootClock
-from jmsclient.system.sqlite_files import DatabaseKind, make_durable, record_name
+from jmsclient.system.sqlite_files import DatabaseKind, check_before_migration, make_durable, record_name
 
 APPLICATION_ID = 0x4A4D5348  # "JMSH"
 FORMAT = 2
@@ -75,6 +75,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
         else:
             KIND.check_format(path, application_id, version)
             if migrate and version < FORMAT:
+                check_before_migration(connection)
                 for statement in _MIGRATE_FROM_FORMAT_1:
                     connection.execute(statement)
                 connection.execute(f"PRAGMA user_version = {FORMAT}")
