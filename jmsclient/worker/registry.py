@@ -50,7 +50,7 @@ def check_history(history: object) -> None:
     """Raise ConfigurationError unless `history` is a URL, a history or None. A URL is validated only when it is opened."""
     if not isinstance(history, str | DocumentHistory | None):
         raise ConfigurationError(
-            f"history=<{type(history).__name__}>: expected a URL such as 'sqlite:history.db', "
+            f"history=<{type(history).__name__}>: expected a URL string such as 'sqlite:history.db', "
             "an open history (open_history, SqlHistory), or None"
         )
 
