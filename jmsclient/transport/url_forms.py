@@ -45,7 +45,7 @@ def _service_bus_url(text: str) -> str:
     check_text("the connection string", text)
     pairs = (part.partition("=") for part in text.split(";"))
     fields = {name.strip().lower(): value.strip() for name, _, value in pairs}
-    host = re.fullmatch(r"(?i)(?:sb|amqps)://([\w.-]+(?::\d+)?)/?", fields["endpoint"])
+    host = re.fullmatch(r"(?i)(?:sb|amqps)://([\w.-]+(?::\d+)?)/?", fields.get("endpoint", ""))
     name, key = fields.get("sharedaccesskeyname"), fields.get("sharedaccesskey", "")
     if host is None or not name:
         raise ConfigurationError(f"write the Service Bus connection string as {_SERVICE_BUS_FORMAT}; tokens are not supported")

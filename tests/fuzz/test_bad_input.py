@@ -36,6 +36,7 @@ def unpack(name, *statements):
     ("url", "cause"),
     [
         (f"Endpoint=sb://a.invalid/;SharedAccessKeyName=app;SharedAccessKey={SECRET}\udcff", "not valid Unicode"),
+        (f"Endpo\u0130nt=sb://a.invalid/;SharedAccessKeyName=app;SharedAccessKey={SECRET}", "Endpoint"),
         pytest.param("amqp://a.invalid:" + "9" * 5000, "from 1 to 65535", id="long-port"),
         # `real`, because IBM MQ's profile needs JPype.
         pytest.param("ibmmq:///QM1?ccdt=" + "x" * 300, "does not exist", id="long-name", marks=pytest.mark.real),
@@ -193,3 +194,16 @@ def test_file_with_a_damaged_page_is_not_migrated(name):
     with pytest.raises(StoreFormatError, match="was not migrated"):
         connect(STORE) if name.startswith("store") else SqliteHistory(path)
     assert path.read_bytes() == data
+
+
+def test_history_reports_an_outbox_row_without_its_message():
+    with open_history(HISTORY) as history:
+        history.claim("orders", "1", token="t")
+        delayed = DelayedOutgoing.of(Outgoing("queue:///invoices", "", b"envelope"), 1.0)
+        history.exchange([Complete(trigger="orders", id="1", token="t", outgoing=[delayed])])
+    allow_null = "UPDATE sqlite_master SET sql = replace(sql, 'NOT NULL', '') WHERE name = 'jmsclient_outbox'"
+    for script in (f"PRAGMA writable_schema = ON; {allow_null}", "UPDATE jmsclient_outbox SET envelope = NULL"):
+        with closing(sqlite3.connect("history.db")) as connection:
+            connection.executescript(script)
+    with open_history(HISTORY) as history, pytest.raises(HistoryUnavailableError, match="a row is damaged"):
+        history.outbox.release_due("orders", 2.0)

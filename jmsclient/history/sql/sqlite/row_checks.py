@@ -24,6 +24,7 @@ _TYPES: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("started_at", "updated_at", "expires_at", "parked_at", "posted_at", "stored_at", "clock_offset"), _NUMBER),
     **dict.fromkeys(("lease_until", "decided_at", "at"), (*_NUMBER, NoneType)),
     "envelope": (bytes,),
+    "length(envelope)": (int,),
     "body_hash": (bytes, NoneType),
 }
 _DERIVED_COLUMN = re.compile(r"(?:min\(|max\(|\(SELECT )(?:CASE .* THEN )?(\w+)")
