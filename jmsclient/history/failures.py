@@ -132,14 +132,18 @@ def is_exhausted(error: BaseException) -> bool:
     return _CONNECTIONS_EXHAUSTED_PATTERN.search(str(error)) is not None
 
 
-def causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and its chained causes, including the members of exception groups."""
+def causes(error: BaseException, *, include_suppressed: bool = True) -> Iterator[BaseException]:
+    """Yield an error and its chained causes, including the members of exception groups.
+
+    Without `include_suppressed`, leave out the errors that `raise ... from None` hides.
+    """
     pending, seen = [error], set()
     while pending:
         if id(error := pending.pop()) not in seen:
             seen.add(id(error))
             yield error
-            if (cause := error.__cause__ or error.__context__) is not None:
+            context = error.__context__ if include_suppressed or not error.__suppress_context__ else None
+            if (cause := error.__cause__ or context) is not None:
                 pending.append(cause)
             if isinstance(error, BaseExceptionGroup):
                 pending += error.exceptions
