@@ -94,7 +94,7 @@ class JvmContext:
             self.create_session(CLIENT).close()
 
     def _set_client_id(self, client_id: str) -> None:
-        """Claim the client id. An attempt that timed out goes on in its thread, and must not make the next one fail for good."""
+        """Set the client id. If a failed attempt of this process still holds it, raise ConnectionLostError to allow a retry."""
         is_being_released = any(
             other.failure is not None and other.endpoint.client_id == client_id for other in _client_id_holders.copy()
         )
