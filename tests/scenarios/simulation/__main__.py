@@ -17,6 +17,7 @@ from greenlet import GreenletExit
 from jmsclient.testing.fixture.environment import isolated_settings
 from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.schedule import Schedule
+from tests.scenarios.simulation.settings import FEATURES
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -33,6 +34,9 @@ def parse_arguments() -> argparse.Namespace:
         "--plant", choices=PLANTED, metavar="FAULT", help="put a fault of planted.py back, and stop when it is found"
     )
     parser.add_argument("--outbox", action="store_true", help="play only triggers with outbox=True")
+    parser.add_argument(
+        "--with", dest="features", action="append", default=[], choices=FEATURES, metavar="FEATURE", help="always draw this feature"
+    )
     parser.add_argument("--near", choices=PLANTED, metavar="FAULT", help="keep to the circumstances in which that fault shows")
     arguments = parser.parse_args()
     if arguments.seed is not None:
@@ -44,7 +48,7 @@ def run_schedule(arguments: argparse.Namespace, seed: int) -> list[str]:
     fixed = PLANTED[arguments.near].circumstances if arguments.near else {}
     if arguments.outbox:
         fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
-    schedule = Schedule(seed, fixed)
+    schedule = Schedule(seed, fixed, arguments.features)
     if arguments.trace:
         print(*schedule.trace, sep="\n")
     return [f"seed {seed}: {violation}" for violation in schedule.violations]

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -37,6 +38,19 @@ from tests.scenarios.simulation.stream import SimulatedStreamReceiver, Stream
 from tests.scenarios.simulation.world import World
 from tests.support.embedded import invariants
 
+JAVA_CLIENT = {
+    "records_hand_over": False,
+    "release_without_count": False,
+    "delayed_release": False,
+    "count_after_loss": "unspecified",
+    "reject": "requeue",
+    "drain": "may_miss",
+    "commit_takes_delivered": True,
+    "prefetch_by_default": False,
+    "pipelines_sends": False,
+}
+"""The capabilities that give a trigger a `SessionWindow`, a `WindDown` and elastic lanes with one message per commit."""
+
 
 class BrokerClock(SystemClock):
     """A distinct clock type. With `SystemClock` itself, the broker would wait on file descriptors, which bypass the scheduler."""
@@ -56,6 +70,8 @@ class SimulatedBroker(contract.Backend):
         """The highest delivery count of each order."""
         self.arrivals: Counter[str] = Counter()
         """The number of each order's deliveries that reached a worker and were not released to other consumers."""
+        self.unsafe_commits: list[str] = []
+        """Describes each commit that would, on a Java client, consume a message which the worker has not accepted."""
         self.full_until = 0.0
         """The time until which a queue accepts only the first message of each batch that a worker sends."""
         self.stream = Stream()
@@ -63,7 +79,7 @@ class SimulatedBroker(contract.Backend):
         self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
         transport = self._accept()
         self._session = transport.open_session(transacted=False, deadline=None)
-        self._capabilities = replace(transport.capabilities, **capabilities)
+        self.capabilities = replace(transport.capabilities, **capabilities)
         self.administration = transport.administration()
 
     def connect(self, endpoint: contract.Endpoint, listener: TransportListener, *, deadline: float | None) -> SimulatedTransport:
@@ -71,7 +87,7 @@ class SimulatedBroker(contract.Backend):
             raise ConnectionLostError("connection refused")
         remote = self._accept()
         transport = SimulatedTransport(self, Link(self._world, listener.lost, remote.lose), remote)
-        transport.peer, transport.capabilities = remote.peer, self._capabilities
+        transport.peer, transport.capabilities = remote.peer, self.capabilities
         self.connections[transport.link.worker] = transport
         return transport
 
@@ -133,6 +149,7 @@ class SimulatedSession(contract.TransportSession):
         self._link = link
         self._remote = remote
         self._closed = False
+        self._receivers: list[SimulatedReceiver] = []
 
     def request(self, operation: str, call: Callable[[], Any], deadline: float | None, *details: object) -> Any:
         if self._closed:
@@ -143,7 +160,9 @@ class SimulatedSession(contract.TransportSession):
         if spec.destination.offset is not None:
             self.request("open receiver", lambda: None, deadline)
             return SimulatedStreamReceiver(self.broker.stream, self._link, spec, sink, self.broker.deliveries)
-        return self.request("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._remote, spec, sink), deadline)
+        create = partial(SimulatedReceiver, self.broker, self._link, self._remote, spec, sink)
+        self._receivers.append(self.request("open receiver", create, deadline))
+        return self._receivers[-1]
 
     def open_sender(self, destination: Destination, deadline: float | None) -> SimulatedSender:
         return SimulatedSender(self, self.request("open sender", lambda: self._remote.open_sender(destination, None), deadline))
@@ -152,6 +171,9 @@ class SimulatedSession(contract.TransportSession):
         self.request("flush", lambda: self._remote.flush(None), deadline)
 
     def commit(self, deadline: float | None) -> None:
+        if self.broker.capabilities.commit_takes_delivered and not self._closed:
+            for receiver in self._receivers:
+                self.broker.unsafe_commits += [f"a commit would consume {label}" for label in _labels(receiver.unsettled)]
         try:
             self.request("commit", lambda: self._remote.commit(None), deadline)
         except (UnansweredError, RequestTimeoutError) as error:
@@ -201,12 +223,18 @@ class SimulatedReceiver(contract.Receiver):
     def __init__(
         self, broker: SimulatedBroker, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink
     ) -> None:
+        self._broker = broker
+        self._received: list[Arrival] = []
         self._deliveries = broker.deliveries
         self._arrivals = broker.arrivals
         self._link = link
         self._sink = sink
         self._remote = session.open_receiver(spec, self, None)
         self.error_destination = self._remote.error_destination
+
+    @property
+    def unsettled(self) -> list[Arrival]:
+        return [arrival for arrival in self._received if not arrival.settled]
 
     def request(self, count: int) -> None:
         self._link.post("request", lambda: self._remote.request(count), count)
@@ -215,6 +243,8 @@ class SimulatedReceiver(contract.Receiver):
         unsettled = [arrival.tag for arrival in arrivals if not arrival.settled]
         if unsettled:
             self._arrivals.subtract(arrival.content.body() for arrival in unsettled if outcome.verb is contract.Verb.RELEASE)
+            if outcome.verb is contract.Verb.RELEASE and not self._broker.capabilities.release_without_count:
+                outcome = contract.RETRY
             self._link.post("settle", lambda: self._remote.settle(unsettled, outcome), outcome.verb.value, *_labels(unsettled))
         for arrival in arrivals:
             arrival.settled = True
@@ -245,6 +275,7 @@ class SimulatedReceiver(contract.Receiver):
 
     def _arrive(self, arrivals: list[Arrival]) -> None:
         self._arrivals.update(arrival.content.body() for arrival in arrivals)
+        self._received = self.unsettled + arrivals
         self._sink.delivered(arrivals)
 
     def recall(self) -> None:

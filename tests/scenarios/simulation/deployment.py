@@ -17,7 +17,7 @@ from jmsclient.transport.registry import register
 from jmsclient.trigger.execution.dead_letters import REASON
 from jmsclient.trigger.state.parked_sends import outgoing_of, send_again
 from tests.scenarios.simulation.application import DEAD_LETTERS, ORDERS, PAYMENTS, TRIGGER, Application
-from tests.scenarios.simulation.broker import SimulatedBroker
+from tests.scenarios.simulation.broker import JAVA_CLIENT, SimulatedBroker
 from tests.scenarios.simulation.handler import OUTPUTS
 from tests.scenarios.simulation.history import HistoryServer, SimulatedHistory
 from tests.scenarios.simulation.host import SCHEME, Host
@@ -35,6 +35,8 @@ class Deployment:
         }
         self.world = world
         self.application = application = Application(world)
+        if application.config.java_client:
+            capabilities = JAVA_CLIENT | {"max_unsettled": world.draw("sessions", 27, 100)}
         self.history = HistoryServer(world)
         self.broker = SimulatedBroker(world, capabilities, 8 if application.config.in_doubt == "redeliver" else -1)
         register(SCHEME, self.broker)

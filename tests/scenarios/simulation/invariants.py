@@ -390,7 +390,13 @@ def no_false_loss_events(state: FinalState) -> Iterator[str]:
         yield from (event.text for event in state.deployment.events if event.name in ("discarded", "taken_message_gone"))
 
 
+def commits_take_only_accepted_messages(state: FinalState) -> Iterator[str]:
+    """Check that a lane on a Java client holds no other message when it commits (TR-62)."""
+    yield from state.deployment.broker.unsafe_commits
+
+
 INVARIANTS = (
+    commits_take_only_accepted_messages,
     workers_report_no_errors,
     nothing_is_lost,
     no_unpermitted_second_run,

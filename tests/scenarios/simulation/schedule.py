@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from typing import Any
 
@@ -22,9 +22,9 @@ FINISH_TIMEOUT = 1000.0
 class Schedule:
     """One simulation run, executed by the constructor. `violations` lists the violated invariants, and `trace` the steps."""
 
-    def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
+    def __init__(self, seed: int, fixed: Mapping[str, Any], features: Collection[str] = ()) -> None:
         self.violations: list[str] = []
-        self._world = world = World(seed, fixed)
+        self._world = world = World(seed, fixed, features)
         substitutes.use(world.scheduler, seed)
         with ExitStack() as self._cleanup:
             self._cleanup.callback(world.scheduler.close)

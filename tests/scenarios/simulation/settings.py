@@ -30,6 +30,7 @@ COMMON = {
 FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "source": (0.25, "queue", ("topic", "or", "and", "xor")),
     "subscription": (0.15, None, ("billing",)),
+    "java_client": (0.25, False, (True,)),
     "stream": (0.08, False, (True,)),
     "adopt": (0.3, None, ("shared",)),
     "expires": (0.3, 86400.0, (5.0,)),
@@ -78,7 +79,7 @@ Each feature is rare, because many features at once would hide each other's bugs
 `oversized` is the fraction of runs whose messages the broker refuses permanently. With `on_commit`, a commit callback sends the
 messages. `delivery_delay` applies to the messages that go through an outbox. With `on_loop`, an async handler's history transaction
 begins and ends on its event loop instead of on a thread. Unless `message_ids` is "uuid", the message id is the key. With
-"reused", two orders share each id.
+"reused", two orders share each id. With `java_client`, the connection has the capabilities of a Java client.
 """
 
 EXEMPT = {
@@ -112,6 +113,7 @@ def draw_settings(world: World) -> SimpleNamespace:
 
 def _fit_source(config: SimpleNamespace) -> None:
     if config.stream:
+        config.java_client = False
         config.source, config.subscription, config.adopt, config.selector = "queue", "billing", None, None
         config.transacted, config.history, config.non_persistent = False, True, "check"
         config.in_doubt = config.in_doubt.replace("redeliver", "park")  # a stream has no delivery limit that would end it

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any
 
@@ -10,9 +10,10 @@ from tests.scenarios.simulation.scheduler import Process, Scheduler
 
 
 class World:
-    """The shared state of one schedule. `fixed` maps names to values that replace random draws."""
+    """The shared state of one schedule. `fixed` maps names to values that replace random draws. `features` are always on."""
 
-    def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
+    def __init__(self, seed: int, fixed: Mapping[str, Any], features: Collection[str] = ()) -> None:
+        self._features = features
         self._fixed = fixed
         self.random = Random(seed)
         self.scheduler = Scheduler(self.random, switching=self.draw("switching", 0.0, 0.02, 0.2))
@@ -39,7 +40,7 @@ class World:
         """Return one of `choices` with this probability, or else `default`. If `fixed` has values, features not in it stay off."""
         if self._fixed:
             return self._fixed.get(name, default)
-        return self.random.choice(choices) if self.chance(probability) else default
+        return self.random.choice(choices) if self.chance(probability) or name in self._features else default
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
