@@ -58,11 +58,7 @@ class WorkerHealthSource:
             await self._histories.result(HISTORY_TIMEOUT)
         except (JmsClientError, TimeoutError):
             return self._health.standstill() or "history"
-        if standstill := self._health.standstill():
-            return standstill
-        transport = self._health.transport
-        unreceivable = [] if transport is None else transport.unreceivable_messages()
-        return f"unreceivable: {unreceivable[0]}" if unreceivable else "ready"
+        return self._health.standstill() or self._health.receiver_problem("unreceivable") or "ready"
 
     async def metrics(self) -> str:
         return (await await_result(start_query(self._metrics.render), SCRAPE_TIMEOUT)).decode()

@@ -54,6 +54,7 @@ from jmsclient.worker.heartbeat import Heartbeat
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.loops import WorkerLoops
 from jmsclient.worker.namespaces import NamespaceGuard, warn_of_other_namespaces
+from jmsclient.worker.problems import HealthProblem, LivenessProbe, receiver_problems, standstill_problems
 from jmsclient.worker.relays import Relays
 from jmsclient.worker.stop_report import StopReport
 from jmsclient.worker.subscription_records import record_subscriptions
@@ -118,6 +119,7 @@ class WorkerRun:
         self._wakeup = self._clock.wakeup()
         self._finished = self._clock.wakeup()
         self._watchdog = InlineWatchdog(name, self._clock)
+        self._liveness = LivenessProbe(self, self._clock)
         self._loops = WorkerLoops(name, self.triggers)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
         self._urls: FailoverUrls | None = None
@@ -152,6 +154,11 @@ class WorkerRun:
         except JmsClientError:
             return False
         return transport is not None
+
+    def problems(self) -> list[HealthProblem]:
+        """Return the problems for which the health checks fail. Does not block."""
+        stuck = self._liveness.problems(self._config.options.request_timeout)
+        return [*stuck, *standstill_problems(self), *receiver_problems(self.transport if self.connected else None)]
 
     @property
     def connect_failure(self) -> str | None:

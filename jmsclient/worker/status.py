@@ -13,6 +13,7 @@ from jmsclient.clock import monotonic
 from jmsclient.events import latest_warnings
 from jmsclient.history.owner import this_process
 from jmsclient.trigger.running import RunningTrigger
+from jmsclient.worker.problems import HealthProblem
 
 LONG_RUN_THRESHOLD = 10.0
 """Seconds after which a running handler is reported, together with its current source location."""
@@ -50,6 +51,7 @@ class TriggerStatus(TypedDict):
     kept: int
     taken: int
     finished: int
+    dead_lettered: NotRequired[int]
 
 
 class ProcessStatus(TypedDict):
@@ -65,6 +67,8 @@ class ProcessStatus(TypedDict):
     connected: bool
     triggers: list[TriggerStatus]
     warnings: list[tuple[float, str]]
+    problems: NotRequired[list[HealthProblem]]
+    """Older workers leave this out."""
 
 
 class OperatorRequest(TypedDict):
@@ -87,6 +91,8 @@ class ReportingRun(Protocol):
     @property
     def connected(self) -> bool: ...
 
+    def problems(self) -> list[HealthProblem]: ...
+
 
 def run_id(run: ReportingRun) -> str:
     """Return an id that is unique among all runs of all workers."""
@@ -103,6 +109,7 @@ def status_of(run: ReportingRun) -> ProcessStatus:
         connected=run.connected,
         triggers=[_trigger_status(trigger) for trigger in list(run.triggers.values())],
         warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
+        problems=run.problems(),
     )
 
 
@@ -150,4 +157,5 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         kept=buffer["buffered"] - buffer["buffered_taken"],
         taken=buffer["buffered_taken"],
         finished=int(totals["completed"] + totals["duplicate"]),
+        dead_lettered=int(totals["dead_lettered"]),
     )

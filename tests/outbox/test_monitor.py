@@ -22,7 +22,7 @@ def _short_intervals(monkeypatch):
     monkeypatch.setattr(relay, "RETRY_INTERVAL", 0.01)
     monkeypatch.setattr(relay, "POLL_INTERVAL", 0.01)
     monkeypatch.setattr("jmsclient.outbox.monitor.COUNT_INTERVAL", 0.01)
-    monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.0)
+    monkeypatch.setattr("jmsclient.worker.problems.STANDSTILL_TIMEOUT", 0.0)
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ from uuid import uuid4
 import jmsclient
 from jmsclient.history import open_history
 from jmsclient.web.health_source import WorkerHealthSource
-from jmsclient.worker import health
 from tests.support.waiting import wait_until
 
 
@@ -26,7 +25,7 @@ def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
             for method in ("exchange", "lookup_many"):
                 monkeypatch.setattr(history, method, refuse)
             connection.create_session().create_producer("orders").send("tea")
-            monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 3600.0)
+            monkeypatch.setattr("jmsclient.worker.problems.STANDSTILL_TIMEOUT", 3600.0)
             wait_until(lambda: readiness() == "history", message=readiness)
-            monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.0)
+            monkeypatch.setattr("jmsclient.worker.problems.STANDSTILL_TIMEOUT", 0.0)
             wait_until(lambda: readiness() == "history: connection refused", message=readiness)

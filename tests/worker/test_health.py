@@ -87,7 +87,7 @@ def test_long_handler_is_not_reported_as_stuck(backend: ScriptedBackend, setting
         assert gate.reached.wait(30.0)
         for _ in range(3):
             assert health.stuck_triggers() == []
-            wait_until(lambda: not health._pinged_at)
+            wait_until(lambda: not health._probe._pinged_at)
             clock.advance(ONE_HOUR)
 
 
@@ -107,7 +107,7 @@ def test_long_handler_on_the_pipeline_thread_is_not_stuck(backend: ScriptedBacke
         assert gate.reached.wait(30.0)
         for _ in range(3):
             assert health.stuck_triggers() == []
-            wait_until(lambda: not health._pinged_at)
+            wait_until(lambda: not health._probe._pinged_at)
             clock.advance(ONE_HOUR)
 
 
@@ -125,16 +125,16 @@ def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: Scripte
         backend.deliver(Q, ["1"])
         assert gate.reached.wait(30.0)
         assert health.stuck_triggers() == []  # this call sends the first ping
-        wait_until(lambda: len(health._pinged_at) == 1)
+        wait_until(lambda: len(health._probe._pinged_at) == 1)
         clock.advance(30.0)
         assert health.stuck_triggers() == []  # a broker call may take this long
-        wait_until(lambda: len(health._pinged_at) == 1)
+        wait_until(lambda: len(health._probe._pinged_at) == 1)
         clock.advance(ONE_HOUR)
         assert health.stuck_triggers() == health.stuck_triggers() == [Q]
         assert [event.fields["trigger"] for event in events] == [Q]
         history.gate = None
         gate.unblock.set()
-        wait_until(lambda: not health._pinged_at)
+        wait_until(lambda: not health._probe._pinged_at)
         assert health.stuck_triggers() == []
     unsubscribe()
 

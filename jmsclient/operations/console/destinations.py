@@ -36,6 +36,7 @@ CACHE_TTL = 5.0
 PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
+    "messages_at_least",
     "messages_pending",
     "messages_received",
     "consumers_current",

@@ -18,7 +18,7 @@ from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.outbox import OutboxCounts
 from jmsclient.operations.console.polled_query import PolledQuery
-from jmsclient.operations.console.problems import Problem, checked_sources, find_problems, headline_of
+from jmsclient.operations.console.problems import Problem, checked_sources, find_problems, headline_of, unknown_parts
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json
@@ -68,14 +68,16 @@ class Overview:
         history = {"error": history} if isinstance(history, str) else history
         outbox = self._outbox.result_or_error(REFRESH_TIMEOUT)
         total, addresses = self._destinations.matching(text)
+        dead_letters, is_exact = self._count_dead_letters(rows)
         view = {
             "at": time.time(),
             "name": self._deployment.name,
             "counts": {
                 "in_doubt": history.get("in_doubt"),
-                "dead_letter": self._count_dead_letters(rows),
+                "dead_letter": dead_letters,
                 "refused": None if isinstance(outbox, str) else sum(backlog["refused"] for backlog in outbox),
             },
+            "dead_letters_exact": is_exact,
             "dead_letters_since": self._letters.first_failure,
             "commonest_reason": self._letters.largest_group,
             "destinations": {
@@ -132,6 +134,7 @@ class Overview:
             view["triggers"] = self._trigger_metrics.rows(alive)
             problems = find_problems(view, destinations)
             start_times = self._first_seen = self._start_times(problems, view["at"])
+        view["unknown"] = unknown_parts(view, destinations)
         view["headline"], view["summary"] = headline_of(view, problems)
         rows = [asdict(item) | {"since": start_times[item.key], "since_known": bool(item.since)} for item in problems]
         return view | {"problems": rows, "checked": checked_sources(view, destinations)}
@@ -147,13 +150,15 @@ class Overview:
         """
         return [(time.time() - age, text) for age, text in latest_warnings() if age <= time.monotonic() - self._started]
 
-    def _count_dead_letters(self, rows: dict[str, Json]) -> int | None:
-        counts = [row["messages_current"] for row in rows.values() if row["role"] == "errors"]
-        if not counts or None in counts:
-            return None
-        total: int = sum(counts)
+    def _count_dead_letters(self, rows: dict[str, Json]) -> tuple[int | None, bool]:
+        """Return the number of dead letters, or None if it is unknown, and whether it is exact instead of a lower bound."""
+        queues = [row for row in rows.values() if row["role"] == "errors"]
+        is_exact = bool(queues) and all(row["messages_current"] is not None for row in queues)
+        total: int = sum(row["messages_current"] or row["messages_at_least"] or 0 for row in queues)
+        if not total and not is_exact:
+            return None, False
         self._letters.refresh_if_small(total)
-        return total
+        return total, is_exact
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
         heartbeats, (direct_snapshots, _) = self._processes.from_heartbeats(), self._direct_processes()
@@ -182,6 +187,7 @@ def _worker_row(process: ProcessSnapshot) -> Json:
         "connected": status["connected"],
         "started": process.at - status["uptime"],
         "heard": process.at,
+        "problems": status.get("problems"),
         "running": sum(trigger["running"] for trigger in status["triggers"]),
     }
 

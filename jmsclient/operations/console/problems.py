@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Literal
 
 from jmsclient.operations.console.destinations import PAUSE_KINDS
-from jmsclient.operations.console.text import Json, pluralize
+from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
 
 SLOW_RUN_FACTOR = 3
 """A handler run is reported as slow when it takes this many times its trigger's 99th percentile duration."""
@@ -20,6 +20,15 @@ MAX_OUTBOX_AGE = 60.0
 MIN_GROWING_DEPTH = 100
 """The minimum number of waiting messages for a queue to be reported as growing."""
 _LEVEL_NAMES = {"wrong": "error", "look": "warning"}
+_HEALTH_TITLES = {
+    "history": "is waiting for its history",
+    "send": "cannot send",
+    "outbox": "cannot read its outbox",
+    "relay": "cannot send its outbox messages",
+    "unsubscribed": "has lost a consumer",
+    "unreceivable": "cannot receive",
+}
+MAX_UNKNOWN_NAMES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +63,11 @@ class Problem:
 def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     """Return all problems, errors first. `destinations` holds the rows of all sampled destinations."""
     problems = [*_server_problems(overview), *_from("workers", _worker_problems(overview))]
+    problems += _from("triggers", _health_problems(overview))
     for trigger in overview["triggers"]:
-        waiting = sum(item["messages_current"] or 0 for item in destinations if item["name"] in trigger["destinations"])
+        sources = [item for item in destinations if item["name"] in trigger["destinations"]]
         problems += _from("triggers", _state_problems(trigger))
-        problems += _from("triggers", _long_run_problems(trigger, waiting + trigger["kept"] + trigger["taken"], overview["at"]))
+        problems += _from("triggers", _long_run_problems(trigger, sources, overview["at"]))
     problems += _message_problems(overview)
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
     for destination in sorted(destinations, key=lambda item: item["name"]):
@@ -84,6 +94,17 @@ def checked_sources(overview: Json, destinations: list[Json]) -> list[str]:
     return [source for source, is_checked in sources.items() if is_checked]
 
 
+def unknown_parts(overview: Json, destinations: list[Json]) -> list[str]:
+    """Return a phrase for each part of the deployment that the console cannot see, and that may therefore hide a problem."""
+    parts = [] if overview["dead_letters_exact"] else ["the number of dead letters"]
+    depths = sorted(row["name"] for row in destinations if row["role"] == "consumed" and row["messages_current"] is None)
+    workers = [row["name"] for row in overview["workers"] if row["state"] == "alive" and row["problems"] is None]
+    for subject, names, noun in (("the full backlog", depths, "destination"), ("the health", workers, "older worker")):
+        if names:
+            parts.append(f"{subject} of {', '.join(names) if len(names) <= MAX_UNKNOWN_NAMES else pluralize(len(names), noun)}")
+    return parts
+
+
 def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     """Return the overview's headline and summary line."""
     levels: Counter[str] = Counter(item.level for item in problems)
@@ -93,6 +114,8 @@ def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     if round(sum(rates)):
         summary = f"{pluralize(alive, 'worker is', 'workers are')} handling {pluralize(round(sum(rates)), 'message')} per second."
     counts = [pluralize(levels[level], noun) for level, noun in _LEVEL_NAMES.items() if levels[level]]
+    if unknown := overview["unknown"]:
+        return ", ".join(counts) or "No known problems", f"{summary} Unknown: {'; '.join(unknown)}."
     return ", ".join(counts) or "All is well", summary
 
 
@@ -132,6 +155,20 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
         yield Problem("died", "look", f"{pluralize(len(dead), 'worker')} died in the last ten minutes", text, since=last["heard"])
 
 
+def _health_problems(overview: Json) -> Iterable[Problem]:
+    """Return the problems for which the workers' health checks fail. A problem of several workers is listed once."""
+    problems: dict[str, Problem] = {}
+    for worker in (row for row in overview["workers"] if row["state"] == "alive"):
+        for item in worker.get("problems") or ():
+            trigger, cause = item["trigger"], as_text(item["cause"]).rstrip(".")
+            key = f"health:{item['kind']}:{trigger or cause}"
+            title = f"{short_name(trigger) or 'A worker'} {_HEALTH_TITLES.get(item['kind'], 'is stuck')}"
+            since = worker["heard"] - item["seconds"] if item["seconds"] else None
+            text = f"Worker {worker['name']} reports: {cause}."
+            problems.setdefault(key, Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since))
+    return problems.values()
+
+
 def _state_problems(trigger: Json) -> Iterator[Problem]:
     state, reason, row_key = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
     key, resume = f"state:{row_key}", {"act": "resume_trigger", "on": [trigger["key"]]}
@@ -150,18 +187,25 @@ def _state_problems(trigger: Json) -> Iterator[Problem]:
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
 
 
-def _long_run_problems(trigger: Json, waiting: int, now: float) -> Iterator[Problem]:
+def _long_run_problems(trigger: Json, sources: list[Json], now: float) -> Iterator[Problem]:
     runs = [run for run in trigger["long_runs"] if now - run["since"] > SLOW_RUN_FACTOR * (trigger["p99"] or 0.0)]
     if runs:
         ((location, count),) = Counter(run["where"] for run in runs).most_common(1)
         blocked = len(runs) >= trigger["concurrency"] or (trigger["running"] >= trigger["concurrency"] and trigger["rate"] == 0)
         title = "processing is stuck" if blocked else f"{pluralize(len(runs), 'handler is', 'handlers are')} unusually slow"
-        text = f"{pluralize(count, 'handler is', 'handlers are')} still in {location}. {pluralize(waiting, 'message')} waiting."
+        text = f"{pluralize(count, 'handler is', 'handlers are')} still in {location}. {_backlog(trigger, sources)}"
         row_key, title = f"trigger:{trigger['key']}", f"{trigger['name']}: {title}"
         level: Literal["wrong", "look"] = "wrong" if blocked else "look"
         yield Problem(
             f"long:{row_key}", level, title, text, "Show handlers", ("now", row_key), about=row_key, since=runs[0]["since"]
         )
+
+
+def _backlog(trigger: Json, sources: list[Json]) -> str:
+    waiting = trigger["kept"] + trigger["taken"] + sum(row["messages_current"] or row["messages_at_least"] or 0 for row in sources)
+    if sources and all(row["messages_current"] is not None for row in sources):
+        return f"{pluralize(waiting, 'message')} waiting."
+    return f"At least {pluralize(waiting, 'message')} waiting." if waiting else "The backlog is unknown."
 
 
 def _message_problems(overview: Json) -> Iterator[Problem]:
@@ -182,13 +226,16 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
         yield Problem(
             "dead",
             "look",
-            pluralize(count, "dead letter"),
+            ("" if overview.get("dead_letters_exact", True) else "At least ") + pluralize(count, "dead letter"),
             text,
             "See why",
             ("dead-letters",),
             since=overview.get("dead_letters_since"),
             source="dead_letter",
         )
+    elif count is None and (sent := sum(trigger.get("dead_lettered", 0) for trigger in overview["triggers"])):
+        title, text = f"{pluralize(sent, 'dead letter')} since the workers started", "It is unknown how many of them remain."
+        yield Problem("dead", "look", title, text, "See why", ("dead-letters",), source="dead_letter")
 
 
 def _outbox_problems(overview: Json) -> Iterator[Problem]:

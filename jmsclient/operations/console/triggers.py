@@ -71,6 +71,7 @@ class TriggerMetrics:
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),
             "taken": sum(status["taken"] for status in statuses),
+            "dead_lettered": sum(status.get("dead_lettered", 0) for status in statuses),
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),
             "p99": max((status["p99"] for status in statuses if status["p99"] is not None), default=None),
             "rate": None if set(rates) == {None} else sum(filter(None, rates)),

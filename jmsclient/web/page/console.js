@@ -65,8 +65,9 @@ function drawPage() {
 
 function badgeText(name) {
 	const count = page.now?.counts[name];
-	if (phone.matches) return shortNumber(count);
-	return (name === "in_doubt" && page.now?.history.in_doubt_exact === false ? "~" : "") + number(count);
+	const bound = name === "dead_letter" && count && page.now.dead_letters_exact === false ? "≥" : "";
+	if (phone.matches) return bound + shortNumber(count);
+	return (name === "in_doubt" && page.now?.history.in_doubt_exact === false ? "~" : bound) + number(count);
 }
 
 /** Scroll the newly opened row into view and focus it, as soon as it has been rendered. */

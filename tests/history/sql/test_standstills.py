@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["no free connection", "keeps failing"])
 def test_stalled_trigger_reports_the_cause_until_it_makes_progress(tmp_path, monkeypatch, cause):
-    monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.5)  # longer than the first delays between reruns
+    monkeypatch.setattr("jmsclient.worker.problems.STANDSTILL_TIMEOUT", 0.5)  # longer than the first delays between reruns
     url, repaired = f"embedded:{uuid4().hex}?private=yes", threading.Event()
     history = SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"))
     worker, lend = Worker(url, history=history), history._source.transaction
