@@ -128,6 +128,9 @@ def _cells(row: dict[str, Any]) -> list[str]:
     if row["trigger"] is not None and not origin.startswith("trigger "):
         origin += f", for trigger {display_name(row['trigger'])!r}"
     for override in row.get("overrides", ()):
+        if override["value"] is not None and not _may_differ(row["value"], override["value"]) and HIDDEN not in str(row["value"]):
+            origin += f"; also set by {override['from']}"
+            continue
         origin += f"; overrides {override['from']}" + (
             "" if override["value"] is None else f" ({display_name(str(override['value']))})"
         )
