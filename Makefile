@@ -13,10 +13,12 @@ VENV := .venv
 BIN := $(VENV)/bin
 
 # Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
-# the `dev` extra. A higher level satisfies the lower ones.
+# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the `jvm` extra, which `dev` includes.
 STAMP := $(VENV)/.installed
 QUICK_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-test)
 DEMO_STAMP := $(firstword $(wildcard $(QUICK_STAMP)) $(VENV)/.installed-library)
+JVM_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-jvm)
+$(VENV)/.installed-jvm: EXTRAS := [jvm]
 $(VENV)/.installed: EXTRAS := [dev]
 $(VENV)/.installed-test: EXTRAS := [test]
 
@@ -32,26 +34,35 @@ ARGS ?=
 # Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
 
-.PHONY: help setup demo test check lint docs bench chaos simulate jar support-jar format clean
+.PHONY: help setup demo acceptance test check lint docs bench chaos simulate jar support-jar format clean
 
 help:  ## list the targets
-	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 10
+	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
 setup: $(STAMP)  ## create .venv with all development tools
 
-$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-library: pyproject.toml
+$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.installed-library: pyproject.toml
 	@test -n "$(PYTHON)" || { echo "make: no Python 3.11 or later found; install one, or give PYTHON=/path/to/python" >&2; exit 1; }
 	@test -x $(BIN)/pip || { echo "making $(VENV) with $(PYTHON), once"; $(PYTHON) -m venv $(VENV); } || \
 		{ echo "make: $(PYTHON) cannot make a virtual environment; on Debian: apt-get install python3-venv" >&2; exit 1; }
 	$(BIN)/pip install --disable-pip-version-check --only-binary ':all:' -e '.$(EXTRAS)'
 	@# pip does not compile an editable project. Without this, every process of the first test run would compile it and the tests.
-	@$(if $(EXTRAS),PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only >/dev/null || true)
+	@$(if $(filter [dev] [test],$(EXTRAS)),PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only >/dev/null || true)
 	@touch $@
 
 demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departures once each while the worker is killed three times
 	@# Not echoed: a broker's URL may have a password.
 	@$(BIN)/jmsclient demo $(if $(SEED),--seed '$(SEED)') $(if $(BROKER),--broker '$(BROKER)') \
 		$(if $(HISTORY),--history '$(HISTORY)') $(if $(KEEP),--keep '$(KEEP)')
+
+# The values are passed unexpanded and through the environment, because a password may contain `$` or quotes.
+unexport URL QUEUES TOPIC
+acceptance: export ACCEPTANCE_URL := $(value URL)
+acceptance: export ACCEPTANCE_QUEUES := $(value QUEUES)
+acceptance: export ACCEPTANCE_TOPIC := $(value TOPIC)
+acceptance: export ACCEPTANCE_SCENES := $(value SCENES)
+acceptance: $(JVM_STAMP)  ## test workers on your own server: URL=... QUEUES=A,B,C [TOPIC=T]
+	@$(BIN)/python -m tests.acceptance
 
 # The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. Some tests wait for timers
 # or other processes, so two test processes run per core, and one more.

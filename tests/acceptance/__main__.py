@@ -1,0 +1,104 @@
+"""Implements `make acceptance`. The arguments come from the environment, because a URL may contain a password."""
+
+import os
+import platform
+import signal
+import sys
+import tempfile
+import textwrap
+import time
+from collections import Counter
+from importlib.metadata import version
+from pathlib import Path
+
+from jmsclient import ConfigurationError, JmsClientError
+from tests.acceptance.catalogue import all_scenes
+from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, SCENE_TIMEOUT, STEP_TIMEOUT, Result, Runner
+from tests.acceptance.target import Target
+
+USAGE = "usage: make acceptance URL=... QUEUES=A,B,C [TOPIC=T] [SCENES=WORD,WORD]"
+LOG = Path("build/acceptance.log")
+TIME_FOR_SCENES = 590 - 2 * STEP_TIMEOUT
+"""Seconds after which only the last clean-up runs, so that the whole run takes less than ten minutes."""
+RESERVE_PER_SCENE = 8
+"""Seconds that a hanging scene must leave for each later scene."""
+
+
+def argument(name):
+    return os.environ.get(f"ACCEPTANCE_{name}", "").strip()
+
+
+def read_target():
+    url, queues, topic = map(argument, ("URL", "QUEUES", "TOPIC"))
+    if not url or not queues:
+        raise ConfigurationError(USAGE)
+    if topic and "://" not in topic:
+        topic = f"topic:///{topic}"
+    return Target(url=url, queues=tuple(name.strip() for name in queues.split(",")), topic=topic or None)
+
+
+def selected_scenes():
+    words = [word.strip().replace(" ", "_") for word in argument("SCENES").split(",")]
+    if names := [name for name in all_scenes() if any(word in name for word in words)]:
+        return names
+    raise ConfigurationError("SCENES matches no scene; give words from the report's first column, as in SCENES=reply,outbox")
+
+
+def run_scenes(runner, names, deadline):
+    """Return each scene's result. A scene that did not get its turn counts as failed."""
+    results, reason = {}, "time ran out"
+    try:
+        for number, name in enumerate(names, 1):
+            runner.recover(deadline)
+            if (remaining := deadline - time.monotonic()) < RESERVE_PER_SCENE:
+                break
+            share = max(remaining - RESERVE_PER_SCENE * (len(names) - number), 2 * RESERVE_PER_SCENE)
+            results[name] = runner.run(name, min(SCENE_TIMEOUT, share, remaining))
+            print(f"{number}/{len(names)} {name.replace('_', ' ')}: {results[name].outcome}", file=sys.stderr)
+    except KeyboardInterrupt:
+        reason = "interrupted"
+    return {name: results.get(name, Result(FAILED, f"not run: {reason}")) for name in names}
+
+
+def report(provider, results):
+    """Return the results as a Markdown table."""
+    width = max(map(len, results))
+    lines = [
+        f"jmsclient {version('jmsclient')}, Python {platform.python_version()} on {platform.system()}, provider {provider}",
+        "",
+        f"| {'Scene':{width}} | {'Result':14} | Detail |",
+        f"|-{'-' * width}-|-{'-' * 14}-|--------|",
+    ]
+    for name, result in results.items():
+        detail = textwrap.shorten(result.detail, 400).replace("|", r"\|")
+        lines.append(f"| {name.replace('_', ' '):{width}} | {result.outcome:14} | {detail:6} |")
+    counts = Counter(result.outcome for result in results.values())
+    return "\n".join([*lines, "", ", ".join(f"{counts[outcome]} {outcome}" for outcome in (PASSED, FAILED, NOT_APPLICABLE))])
+
+
+def write_log(results):
+    LOG.parent.mkdir(exist_ok=True)
+    LOG.write_text("".join(f"== {name}: {result.outcome}\n{result.log}\n" for name, result in results.items()), encoding="utf-8")
+    print(f"The warnings and tracebacks are in {LOG}.\n", file=sys.stderr)
+
+
+def main():
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up, as after Ctrl+C
+    deadline = time.monotonic() + TIME_FOR_SCENES
+    try:
+        target, names = read_target(), selected_scenes()
+        with tempfile.TemporaryDirectory() as folder, Runner(target, Path(folder)) as runner:
+            results = run_scenes(runner, names, deadline)
+    except (JmsClientError, KeyboardInterrupt) as error:
+        print(f"acceptance: {str(error) or 'interrupted; the queues may still have test messages'}", file=sys.stderr)
+        return 2
+    remedies = {"purge": "empty the queues", "unsubscribe": f"delete any subscription that begins with {target.subscription}"}
+    for step, error in runner.clean_up_errors.items():
+        results[f"clean-up: {step}"] = Result(FAILED, f"{remedies[step]} yourself: {error}")
+    write_log(results)
+    print(report(runner.provider, results))
+    return int(any(result.outcome == FAILED for result in results.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

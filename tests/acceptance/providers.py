@@ -1,0 +1,89 @@
+"""The providers that the project's own tests run the scenes on, and every exception."""
+
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.acceptance.target import Target
+from tests.support.brokers import ibm_mq_double
+from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.broker_j import BrokerJ
+from tests.support.brokers.classic import Classic
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, OpenMq, QpidJms, build, fetch, jvm_url
+from tests.support.brokers.launching import compiled
+from tests.support.brokers.rabbitmq import RabbitMQ
+from tests.support.brokers.rabbitmq4 import RabbitMQ4
+from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.brokers.wildfly import WildFly
+
+AMQP_BROKERS = (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ4, RabbitMQ42)
+JAVA_CLIENTS = (ArtemisCore, ClassicOpenWire, OpenMq, WildFly, QpidJms)
+SERVERS = {kind.name: kind for kind in (*AMQP_BROKERS, *JAVA_CLIENTS)}
+STAND_INS = ("ibm_mq", "weblogic")
+PROVIDERS = ("embedded", *SERVERS, *STAND_INS)
+IN_EVERY_CI_RUN = ("embedded", "core", "openwire")
+
+_RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
+EXCEPTIONS = {
+    "needs a TCP connection": ("embedded", *STAND_INS),  # these run inside the process
+    "needs a broker that other processes can reach": STAND_INS,
+    "needs TOPIC": STAND_INS,  # they imitate only queues
+    "needs a Java client": ("embedded", *_RABBITMQ),  # Qpid JMS does not use RabbitMQ's addresses
+    "needs transactions": _RABBITMQ,  # RabbitMQ has none over AMQP 1.0
+    "needs selectors": _RABBITMQ,  # its queues cannot filter
+    "needs temporary queues": (RabbitMQ.name,),  # version 3's AMQP 1.0 plugin has none
+    "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
+}
+"""The providers on which a scene may be not applicable, by reason. Any other scene that does not pass fails its test."""
+
+_QUEUES = ("q.source", "q.output", "q.failed")
+_QUICK_START = {"JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1"}
+
+
+@contextmanager
+def running(name, tmp_path_factory):
+    """Start a provider, and yield its `Target`."""
+    if name == "embedded":
+        store = tmp_path_factory.mktemp("store") / "broker.db"
+        yield Target(url=f"embedded:?store={store}&attach=yes", queues=_QUEUES, topic="topic:///T0")
+    elif name == "ibm_mq":
+        yield Target(url=ibm_mq_double.URL, queues=_QUEUES, environment={**_QUICK_START, "CLASSPATH": ibm_mq_double.classpath()})
+    elif name == "weblogic":
+        yield _weblogic_target()
+    else:
+        with contextmanager(started)(SERVERS[name], tmp_path_factory) as server:
+            yield _server_target(server)
+
+
+def _server_target(server):
+    queues, topic = _QUEUES, "topic:///topic.0"
+    if isinstance(server, WildFly):
+        queues, topic = tuple(f"queue:///jms/Q{number}?jndi=true" for number in range(3)), "topic:///jms/T0?jndi=true"
+    return Target(
+        url=server.url,
+        queues=queues,
+        topic=topic,
+        java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
+        forbidden_queue="forbidden.Q" if isinstance(server, Artemis) else None,
+        environment=_QUICK_START,
+    )
+
+
+def _qpid_jms_url(server):
+    parameters = {
+        "classpath": fetch("org.apache.qpid:qpid-jms-client:2.10.0"),
+        "factory": "org.apache.qpid.jms.JmsConnectionFactory",
+        "set.remoteURI": f"amqp://127.0.0.1:{server.port}",
+    }
+    return jvm_url(server, parameters)
+
+
+def _weblogic_target():
+    sources = Path(__file__).parents[1] / "jvm" / "vendors"
+    jars = compiled(sources / "pom.xml", sources / "WebLogicStandIn.java", "vendor-clients").split(":")
+    jars.append(str(build(sources / "weblogic_helper", jars)))
+    return Target(
+        url="t3://app:s3cret@unused.invalid?jndi.java.naming.factory.initial=WebLogicStandIn",
+        queues=tuple(f"jms/{name}" for name in _QUEUES),
+        environment={**_QUICK_START, "CLASSPATH": ":".join(jar for jar in jars if "com.ibm" not in Path(jar).name)},
+    )

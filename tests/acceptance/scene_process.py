@@ -1,0 +1,85 @@
+"""The process that connects to the target and runs the scenes, on the requests of a `Runner`."""
+
+import logging
+import os
+import signal
+import sys
+import traceback
+from contextlib import suppress
+from multiprocessing.connection import Connection
+
+from jmsclient import AcknowledgeMode, JmsClientError, events
+from tests.acceptance.catalogue import all_scenes
+from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, Result
+from tests.acceptance.stage import NotApplicable, Stage, expect
+
+
+def check_empty(stage):
+    """Fail if a queue has a message, and consume nothing. Return the provider's name and version."""
+    for queue in stage.target.queues:
+        if _has_message(stage.connection, queue):
+            raise AssertionError(f"the queue {queue} is not empty; name three empty queues that no application uses")
+    metadata = stage.connection.metadata
+    return f"{metadata.provider_name} {metadata.provider_version}"
+
+
+def _has_message(connection, queue):
+    with suppress(JmsClientError), connection.create_session() as session:  # browsing may be unsupported or forbidden
+        if next(iter(session.create_browser(queue)), None) is not None:
+            return True
+    with connection.create_session(AcknowledgeMode.CLIENT) as session:
+        return session.create_consumer(queue, prefetch=1).receive(0.5) is not None
+
+
+def check_drained(stage):
+    """Fail if a queue has a message left, or if it cannot be written and read."""
+    for queue in stage.target.queues:
+        expect(f"messages left on {queue}", [message.properties.get("uuid") for message in stage.drain(queue)], [])
+
+
+def play(stage, name):
+    unsubscribe = events.subscribe(lambda event: event.level >= logging.WARNING and stage.events.append(event.name))
+    try:
+        all_scenes()[name](stage)
+    finally:
+        unsubscribe()
+    stage.unsubscribe()
+    check_drained(stage)
+
+
+def purge(stage):
+    """Empty the queues. Wait for late messages too, because the broker may still be requeueing those of a killed process."""
+    for queue in stage.target.queues:
+        with stage.connection.create_session() as session:
+            consumer = session.create_consumer(queue)
+            while consumer.receive(1) is not None:
+                pass
+
+
+def _result_of(action, stage, arguments):
+    try:
+        try:
+            return Result(PASSED, action(stage, *arguments) or "")
+        finally:
+            stage.disconnect()
+    except NotApplicable as lack:
+        if lack.__cause__:
+            traceback.print_exception(lack.__cause__)
+        return Result(NOT_APPLICABLE, f"needs {lack}")
+    except Exception as error:
+        traceback.print_exc()
+        return Result(FAILED, str(error) if isinstance(error, AssertionError) else f"{type(error).__name__}: {error}")
+
+
+def serve(pipe):
+    actions = {action.__name__: action for action in (check_empty, check_drained, play, purge, Stage.unsubscribe)}
+    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    with suppress(EOFError, OSError):
+        while True:
+            action, target, folder, arguments = pipe.recv()
+            pipe.send(_result_of(actions[action], Stage(target, folder), arguments))
+    os.kill(os.getpid(), signal.SIGKILL)  # the runner has died, and a stuck thread must not keep this process alive
+
+
+if __name__ == "__main__":
+    serve(Connection(int(sys.argv[1])))

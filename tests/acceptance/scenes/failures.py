@@ -1,0 +1,80 @@
+"""Retries, redelivery and dead letters."""
+
+from jmsclient import Delivery, Retry, TransientError
+from tests.acceptance.catalogue import also_transacted, scene
+from tests.acceptance.stage import expect, wait_for_runs
+
+
+@also_transacted
+@scene
+def retries_end_in_success_or_a_dead_letter(stage, **settings):
+    runs = []
+
+    async def book(order: str, delivery: Delivery):
+        runs.append(attempt := f"{order} {delivery.attempt}")
+        delivery.send(stage.output, attempt)
+        if attempt != "flaky 2":
+            raise TransientError(order)
+
+    stage.send("bad", "flaky")
+    with stage.worker(book, retry=Retry(2, first=0.01), **settings):
+        expect("output", stage.texts(stage.output, 1), ["flaky 2"])
+        expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
+    expect("runs", runs, ["bad 1", "bad 2", "bad 3", "flaky 1", "flaky 2"])
+
+
+@scene
+def failed_message_is_redelivered_on_request(stage):
+    redelivered = []
+
+    def book(order: str, delivery: Delivery):
+        redelivered.append(delivery.message.redelivered)
+        if len(redelivered) == 1:
+            raise ValueError(order)
+
+    stage.send("flaky")
+    with stage.worker(book, on_error="redeliver"):
+        wait_for_runs(redelivered, 2)
+    expect("redelivered flags", redelivered, [False, True])
+
+
+@scene
+def dead_letter_names_its_error_and_runs_once_if_resent_twice(stage):
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+        if len(runs) == 1:
+            raise LookupError("no such customer")
+
+    stage.send("bad")
+    with stage.worker(book):
+        (dead,) = stage.receive(stage.failed, 1)
+    cause = [dead.properties.get(f"JMS_jmsclient_{name}") for name in ("reason", "error_type", "error_text")]
+    expect("cause", cause, ["handler_failed", "LookupError", "no such customer"])
+    for _ in range(2):
+        stage.connection.send(stage.source, dead)
+    stage.send("last")
+    with stage.worker(book):
+        wait_for_runs(runs, 3)
+    expect("runs", runs, ["bad", "bad", "last"])
+
+
+@scene
+def command_lists_and_requeues_a_dead_letter(stage):
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+        if len(runs) == 1:
+            raise KeyError(order)
+
+    for order in ("bad", "good"):
+        stage.connection.send(stage.source, order)  # without a uuid, so the history must recognise the provider's message id
+    with stage.worker(book):
+        wait_for_runs(runs, 2)
+        listing = stage.cli("dead-letters", "list", "--queue", stage.failed)
+        assert "KeyError" in listing, f"the dead letter is not listed: {listing}"
+        stage.cli("dead-letters", "retry", "--all", "--queue", stage.failed)
+        wait_for_runs(runs, 3)
+    expect("runs", runs, ["bad", "good", "bad"])

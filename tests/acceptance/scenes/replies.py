@@ -1,0 +1,50 @@
+"""Replies, also to a requester that has gone."""
+
+from jmsclient import Delivery, connect
+from tests.acceptance.catalogue import also_transacted, scene
+from tests.acceptance.stage import TIMEOUT, expect
+
+
+def quote(article: str, delivery: Delivery):
+    delivery.reply(f"price of {article}")
+
+
+@scene
+def reply_on_a_named_queue_has_the_id_of_its_request(stage):
+    request_id = stage.connection.send(stage.source, "tea", reply_to=stage.output)
+    with stage.worker(quote):
+        (reply,) = stage.receive(stage.output, 1)
+    expect("reply", (reply.text, reply.correlation_id), ("price of tea", request_id))
+
+
+@scene
+def request_gets_its_reply_on_a_temporary_queue(stage):
+    stage.temporary_queue(stage.connection).delete()
+    with stage.worker(quote):
+        for article in ("tea", "coffee"):
+            expect("reply", stage.connection.request(stage.source, article, timeout=TIMEOUT).text, f"price of {article}")
+
+
+@also_transacted
+@scene
+def late_reply_does_not_hold_up_the_next_request(stage, **settings):
+    """One requester leaves before its first reply. The other leaves after it, when the worker has a producer for its queue."""
+
+    def quote_late(article: str, delivery: Delivery):
+        if article == "late second":
+            regular.close()
+        quote(article, delivery)
+
+    worker = stage.worker(quote_late, **settings)
+    with connect(stage.url) as impatient:
+        stage.send("late first", reply_to=stage.temporary_queue(impatient))
+    with worker, connect(stage.url) as regular:
+        stage.send("tea", reply_to=(replies := stage.temporary_queue(regular)))
+        reply = regular.create_session().create_consumer(replies).receive(TIMEOUT)
+        expect("reply after a late one", reply and reply.text, "price of tea")
+        stage.send("late second", reply_to=replies)
+        stage.send("coffee", reply_to=stage.output)
+        expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
+    # A request is parked if the provider's error does not say that its queue has gone.
+    expect("other parked requests", set(stage.parked()) - {"late first", "late second"}, set())
+    expect("lost connections", stage.events.count("link_lost"), 0)

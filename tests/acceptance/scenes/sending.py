@@ -1,0 +1,74 @@
+"""Sends from a handler: refused ones, transactions and the outbox."""
+
+import sqlite3
+from contextlib import closing
+
+from jmsclient import Delivery, JmsClientError, Session, Worker
+from jmsclient.outbox import Outbox
+from tests.acceptance.catalogue import also_transacted, scene
+from tests.acceptance.stage import NAMESPACE, NotApplicable, expect, numbers
+
+
+def refusing_queue(stage):
+    if (queue := stage.target.forbidden_queue) is None:
+        queue = stage.temporary_queue(stage.connection)
+        queue.delete()
+    try:
+        stage.send("test", to=queue)
+    except JmsClientError:
+        return queue
+    raise NotApplicable("a broker that refuses a send to a deleted queue")
+
+
+@also_transacted
+@scene
+def refused_send_affects_only_its_own_message(stage, **settings):
+    def route(order: str, delivery: Delivery):
+        delivery.send(refusing if order == "refused" else stage.output, order)
+
+    worker, refusing = stage.worker(route, **settings), refusing_queue(stage)
+    stage.send("before", "refused", "after")
+    with worker:
+        expect("output", stage.texts(stage.output, 2), ["before", "after"])
+    kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
+    expect("parked or dead-lettered", kept, set() if "reply_dropped" in stage.events else {"refused"})
+    expect("lost connections", stage.events.count("link_lost"), 0)
+
+
+@scene
+def transacted_session_sends_only_on_commit(stage):
+    def book(order: str, transaction: Session):
+        transaction.create_producer(stage.output).send(order)
+        if order == "bad":
+            raise ValueError(order)
+
+    with stage.worker(book, transacted=True):
+        stage.send("bad", *numbers(5))
+        expect("output", stage.texts(stage.output, 5), numbers(5))
+        expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
+
+
+@scene
+def outbox_relays_the_sends_of_completed_handlers(stage):
+    def book(order: str, delivery: Delivery):
+        delivery.send(stage.output, order)
+        if order == "bad":
+            raise ValueError(order)
+
+    stage.send("bad", "0", *numbers(5))
+    with stage.worker(book, outbox=True):
+        expect("output", sorted(stage.texts(stage.output, 5)), numbers(5))
+        expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
+
+
+@scene
+def outbox_relays_committed_messages_in_order(stage):
+    file = stage.folder / "shop.db"
+    with closing(Outbox(f"sqlite:{file}", namespace=NAMESPACE)) as outbox, closing(sqlite3.connect(file)) as database:
+        outbox.create_tables()
+        for event, finish in [("ordered", database.commit), ("cancelled", database.rollback), ("paid", database.commit)]:
+            database.execute("BEGIN")
+            outbox.send(stage.output, event, connection=database, key="customer")
+            finish()
+        with Worker(stage.url, name=NAMESPACE, history=None, outbox=outbox):
+            expect("output", stage.texts(stage.output, 2), ["ordered", "paid"])

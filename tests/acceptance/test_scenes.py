@@ -1,0 +1,29 @@
+"""Runs every scene on every provider. Select some with, for example, `-k "openwire and reply"`."""
+
+import pytest
+
+from tests.acceptance.catalogue import all_scenes
+from tests.acceptance.providers import EXCEPTIONS, IN_EVERY_CI_RUN, PROVIDERS, running
+from tests.acceptance.runner import NOT_APPLICABLE, PASSED, Runner
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(
+    scope="module", params=[pytest.param(name, marks=() if name in IN_EVERY_CI_RUN else pytest.mark.full) for name in PROVIDERS]
+)
+def provider(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def runner(provider, tmp_path_factory):
+    with running(provider, tmp_path_factory) as target, Runner(target, tmp_path_factory.mktemp("scenes")) as runner:
+        yield runner
+
+
+@pytest.mark.parametrize("scene", list(all_scenes()))
+def test_scene_passes_or_is_a_listed_exception(provider, runner, scene):
+    outcome, detail, log = runner.run(scene)
+    print(log)
+    assert outcome == (NOT_APPLICABLE if provider in EXCEPTIONS.get(detail, ()) else PASSED), detail
