@@ -399,7 +399,7 @@ def _parse_uri(value: str) -> Destination:
         if option is None:
             raise InvalidDestinationError(
                 f"destination {value!r}: unknown property {key!r}; expected readAheadAllowed, readAheadClosePolicy or persistence"
-                " (on RabbitMQ also bind or offset, with a Java client also jndi or vendor.NAME)"
+                " (on RabbitMQ also bind or offset, with a Java client also jndi or vendor.NAME, such as vendor.consumer.exclusive)"
             )
         if not equals or not flag:
             raise InvalidDestinationError(f"destination {value!r}: property {key!r} has no value")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -24,17 +25,19 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.client_log import hide_in_log
-from jmsclient_jvm.errors import describe, find_secrets, standard_error, without_secrets
+from jmsclient_jvm.errors import SendRefusedAtCommitError, describe, find_secrets, standard_error, without_secrets
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.runtime import attach_thread, detach_thread
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
-from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
+from jmsclient_jvm.tls.warnings import is_first_warning, plain_hosts, warn_of_clear_text
 
 TRANSACTED, AUTO, CLIENT = 0, 1, 2
 """The JMS session modes."""
+SYNCHRONOUS_SEND_SECONDS = 60.0
+"""Seconds after a refusal for which each send waits for the broker, so that the next refusal fails only its own send."""
 _client_id_holders: set[JvmContext] = set()
 """The connections of this process that have, or are asking for, a client id."""
 
@@ -58,6 +61,7 @@ class JvmContext:
         self.sessions = SessionSupply(self)
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
+        self.synchronous_sends_until = -math.inf
         self.dependents: set[Any] = set()
         """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
@@ -80,6 +84,7 @@ class JvmContext:
         configure_factory(factory, self.profile, settings.properties)
         self.profile.secure(factory, endpoint)
         self._check_clear_text(self.profile.plain_hosts(factory, self._parameters))
+        self._warn_of_settings(factory)
         self.prefetches = settings.may_prefetch and self.profile.prefetches(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
@@ -109,6 +114,24 @@ class JvmContext:
             raise ConnectionLostError(
                 f"{self.endpoint}: an earlier connection of this process is still releasing the client id {client_id!r}; try again"
             ) from None
+        except self.api.IllegalStateException:  # JMS requires this exception if the factory has set a client id
+            if not (configured := self.connection.getClientID()):
+                raise
+            if (configured := str(configured)) != client_id:
+                raise ConfigurationError(
+                    f"{self.endpoint}: the connection factory has the client id {configured!r}, so it cannot use {client_id!r}; "
+                    f"set client_id={configured!r}, or use a factory without a client id"
+                ) from None
+
+    def _warn_of_settings(self, factory: Any) -> None:
+        """Warn once per broker of factory settings that weaken a worker's guarantees."""
+        peer = str(self.endpoint)
+        if (advice := self.profile.reconnection_advice(factory)) and is_first_warning("client_reconnects", peer):
+            text = f"the Java client of {peer} reconnects by itself, which hides outages from health checks; {advice}"
+            emit("connection", "client_reconnects", text, level=logging.WARNING, peer=peer)
+        if (advice := self.profile.subscription_prefetch_advice(factory)) and is_first_warning("client_prefetches", peer):
+            text = f"the Java client of {peer} prefetches from subscriptions, so messages that never ran can be In Doubt; {advice}"
+            emit("connection", "client_prefetches", text, level=logging.WARNING)
 
     def _check_clear_text(self, hosts: list[str]) -> None:
         """Warn if a password would reach one of these hosts, which are used without TLS."""
@@ -149,14 +172,22 @@ class JvmContext:
     def _on_exception(self, error: Exception) -> None:
         """Handle an error that the client reports to the ExceptionListener.
 
-        Some clients also report errors here that concern only the queue of a MessageListener. Such errors are logged, and all other
-        errors end the connection.
+        Some clients also report errors here that concern only one send, or the queue of a MessageListener. Such errors are logged,
+        and all other errors end the connection.
         """
         translated = self.translate(error)
-        if isinstance(translated, DestinationPausedError | MessageTooLargeError | MessageFormatError):
+        if self.profile.is_send_refusal(error):
+            if self.clock.monotonic() >= self.synchronous_sends_until:  # a batch can cause hundreds of reports
+                emit("connection", "send_refused", f"{self.endpoint} refused a send: {translated}", level=logging.WARNING)
+            self.expect_refusals()
+        elif isinstance(translated, DestinationPausedError | MessageTooLargeError | MessageFormatError):
             emit("connection", "receive_failed", f"a consumer of {self.endpoint} is waiting: {translated}", level=logging.WARNING)
         else:
             self.lose(translated)
+
+    def expect_refusals(self) -> None:
+        """Make this connection's sends synchronous for a while."""
+        self.synchronous_sends_until = self.clock.monotonic() + SYNCHRONOUS_SEND_SECONDS
 
     @cached_property
     def prefetching_factory(self) -> Any:
@@ -276,6 +307,8 @@ class JvmContext:
     def diagnose(self, error: Exception, default: type[JmsClientError] = JmsClientError) -> JmsClientError:
         """Translate the exception of a Java call, and end the connection if the connection no longer works."""
         translated = self.translate(error, default)
+        if isinstance(translated, SendRefusedAtCommitError):
+            self.expect_refusals()
         if isinstance(translated, ConnectionLostError) or (translated is not error and not self.is_alive()):
             self.lose(translated)
             return ConnectionLostError(self.failure or str(translated))

@@ -14,9 +14,15 @@ class MissingRequirementError(errors.ConfigurationError):
     """The Java runtime, a jar or a Java class is missing."""
 
 
+class SendRefusedAtCommitError(errors.TransactionRolledBackError):
+    """The broker rolled a transaction back, because it had refused a send for which the client did not wait."""
+
+
 _MAX_CAUSES = 10
 _SENSITIVE_NAME = r"pass|pwd|credential|secret|token|key$"
 _SECRET_IN_URL = re.compile(rf"(?i)://[^/@:]*:([^@]+)@|(?:{_SENSITIVE_NAME})\w*=([^&;]+)")
+_OUTCOME_UNKNOWN = re.compile(r"(?i)in.?doubt|may have been successful|connection offline")
+"""Matches the texts with which a client that reconnects by itself reports an unconfirmed commit as a rollback."""
 _ADD_JAR = "add the jar with that class to the classpath"
 _CHECK_USER = "check the user name, the password and the user's permissions"
 _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
@@ -79,5 +85,7 @@ def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
     for base in type(exception).__mro__:
         if known := _ERRORS_BY_JAVA_CLASS.get(base.__name__.rpartition(".")[2]):
             kind, advice = known
+            if kind is errors.TransactionRolledBackError and _OUTCOME_UNKNOWN.search(text):
+                return errors.TransactionInDoubtError(f"{text}; the broker may have committed the transaction")
             return kind(f"{text}; {advice}")
     return None

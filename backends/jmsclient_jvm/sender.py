@@ -25,16 +25,19 @@ from jmsclient.errors import (
     RequestTimeoutError,
     ResourceAllocationError,
     SendError,
+    TransactionInDoubtError,
 )
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt, Sender
-from jmsclient.transport.replies import TemporaryQueueGoneError
+from jmsclient.transport.replies import TemporaryQueueGoneError, note_temporary
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_message
 from jmsclient_jvm.codec.writer import MessageWriter, time_to_live
+from jmsclient_jvm.errors import SendRefusedAtCommitError
 from jmsclient_jvm.slot import Slot
 
 MAX_MESSAGES_PER_CALL = 500
+_UNKNOWN_OUTCOMES = (ConnectionLostError, RequestTimeoutError, TransactionInDoubtError)
 
 
 class _SendProgress:
@@ -70,6 +73,7 @@ class JvmSender(Sender):
         self._name = display_name(destination)
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
+        self._is_temporary = slot.context.profile.is_temporary(slot.context.api, self._target)
         self._session: Any = None
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
@@ -80,19 +84,27 @@ class JvmSender(Sender):
 
     @contextmanager
     def _noticing_deletion(self) -> Iterator[None]:
-        """Raise TemporaryQueueGoneError if the provider refuses a temporary queue as an invalid destination."""
+        """Raise TemporaryQueueGoneError if the provider refuses a temporary destination as invalid, and mark its other errors."""
         try:
             yield
         except jpype.JException as exception:
-            is_temporary = isinstance(self._target, self._context.api.TemporaryQueue)
-            if is_temporary and isinstance(self._context.translate(exception), InvalidDestinationError):
-                raise TemporaryQueueGoneError(f"the temporary queue {self._name} has gone") from None
-            raise
+            if not self._is_temporary:
+                raise
+            error = self._context.diagnose(exception)
+            if isinstance(error, InvalidDestinationError):
+                raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone") from None
+            note_temporary(error)
+            raise error from None
 
     def _ensure_producer(self) -> None:
         if (session := self._slot.session) is not self._session:
             self._producer: Any = session.createProducer(self._target)
-            self._session, self._delay = session, 0
+            self._session, self._delay, self._is_synchronous = session, 0, False
+        context = self._context
+        is_synchronous = self._is_temporary or context.clock.monotonic() < context.synchronous_sends_until
+        if is_synchronous != self._is_synchronous:
+            context.profile.set_synchronous(context.factory, self._producer, is_synchronous)
+            self._is_synchronous = is_synchronous
 
     @waits
     def send(
@@ -107,7 +119,7 @@ class JvmSender(Sender):
             yield from future.wait_in_steps(deadline, f"sending to {self._name}")
         except JmsClientError as error:
             attempted, confirmed = progress.cancel(), [receipt.message_id for receipt in progress.receipts]
-            is_outcome_unknown = isinstance(error, ConnectionLostError | RequestTimeoutError) or type(error) is JmsClientError
+            is_outcome_unknown = isinstance(error, _UNKNOWN_OUTCOMES) or type(error) is JmsClientError
             if not attempted and isinstance(error, RequestTimeoutError):
                 raise ResourceAllocationError(f"{self._name} is full or the broker is not responding; nothing was sent") from error
             if not confirmed and not (attempted and is_outcome_unknown):
@@ -129,10 +141,16 @@ class JvmSender(Sender):
             receipts = list(self._send_uncommitted(progress.messages))
             progress.mark_attempted(len(receipts))
             self._slot.commit()
-        except Exception:
+        except Exception as error:
             self._slot.abort()
-            raise
-        progress.receipts = receipts
+            if not isinstance(self._context.translate(error), SendRefusedAtCommitError) or self._is_synchronous:
+                raise
+            # Nothing was sent. A synchronous attempt either succeeds or raises the broker's reason.
+            progress.mark_attempted(0)
+            self._context.expect_refusals()
+            self._send_and_commit(progress)
+        else:
+            progress.receipts = receipts
 
     def _send_uncommitted(self, messages: Sequence[PlainContent]) -> Iterator[Receipt]:
         """Send each run of ordinary messages in few Java calls, and the other messages singly."""

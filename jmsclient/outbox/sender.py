@@ -9,12 +9,12 @@ from jmsclient.clock import Clock
 from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError, SendError, describe_error
 from jmsclient.history.outbox import Row
-from jmsclient.jms.sending.send_errors import is_backpressure, is_permanent
+from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.message import PlainContent
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
-from jmsclient.transport.replies import dropping_late_replies
+from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary, dropping_late_replies
 
 MAX_BATCH_SECONDS = 1.0
 """The seconds after which a batch starts no further send, so that the batch ends within its lease."""
@@ -41,6 +41,8 @@ class BatchSender:
         self._connections = resources.connections
         self._sessions = resources.sessions
         self._clock = clock
+        self._refused_since: dict[str, float] = {}
+        """The time since which each temporary destination has refused its messages without a known reason."""
 
     def send(self, queue: str, rows: Sequence[Row]) -> BatchResult:
         """Send rows in order, and return the outcome.
@@ -55,6 +57,8 @@ class BatchSender:
                     self._send_group(destination, part, result, deadline)
                 except JmsClientError as error:
                     result.error = error
+                else:
+                    self._refused_since.pop(destination, None)
                 if self._clock.monotonic() > deadline:
                     return result
             if result.refused or result.error:
@@ -81,7 +85,7 @@ class BatchSender:
             confirmed = {row[0] for row, content in zip(rows, contents, strict=False) if content.message_id in confirmed_ids}
             result.sent += confirmed
             unconfirmed = [row for row in rows if row[0] not in confirmed]
-            if not is_permanent(error):
+            if not is_permanent(error) and not self._refused_too_long(destination, error):
                 if not confirmed and not is_backpressure(error):
                     self._sessions.discard(self)  # the broker may have ended the session
                 raise
@@ -97,6 +101,13 @@ class BatchSender:
                 self._send_group(destination, unconfirmed[middle:], result, deadline)
         else:
             result.sent += [row[0] for row in rows]
+
+    def _refused_too_long(self, destination: str, error: JmsClientError) -> bool:
+        if not concerns_temporary(error) or is_outage(error) or is_backpressure(error):
+            self._refused_since.pop(destination, None)
+            return False
+        now = self._clock.monotonic()
+        return now - self._refused_since.setdefault(destination, now) >= TEMPORARY_REFUSAL_TIMEOUT
 
 
 def _by_destination(queue: str, rows: Sequence[Row]) -> dict[str, list[Row]]:

@@ -17,13 +17,16 @@ from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import Capabilities
 
+TEMPORARY_REFUSAL_TIMEOUT: Final = 3.0
+"""Seconds for which an unexplained refusal by a temporary destination is retried. Its requester has probably gone."""
+_TEMPORARY_NOTE: Final = "The destination is temporary, so its owner may have closed it."
 _MARK: Final = ("reply", "yes")
 _EMBEDDED_TEMPORARY_PREFIX: Final = "jmsclient-temporary-"
 """Marks the embedded broker's temporary queues. Its attach protocol cannot carry TemporaryQueueGoneError to earlier releases."""
 
 
 class TemporaryQueueGoneError(InvalidDestinationError):
-    """A temporary queue was deleted, or its connection has ended."""
+    """A temporary queue or topic was deleted, or its connection has ended."""
 
 
 def reply_destination(destination: Destination, capabilities: Capabilities) -> Destination:
@@ -36,6 +39,17 @@ def reply_destination(destination: Destination, capabilities: Capabilities) -> D
 def is_reply_queue(destination: Destination) -> bool:
     """Return whether `reply_destination` has marked the destination."""
     return _MARK in destination.properties
+
+
+def note_temporary(error: JmsClientError) -> None:
+    """Record that the error is from a send to a temporary destination. A note keeps the class, which applications catch."""
+    if not concerns_temporary(error):
+        error.add_note(_TEMPORARY_NOTE)
+
+
+def concerns_temporary(error: BaseException | None) -> bool:
+    """Return whether `note_temporary` was called for the error or one of its causes."""
+    return error is not None and (_TEMPORARY_NOTE in getattr(error, "__notes__", ()) or concerns_temporary(error.__cause__))
 
 
 @contextmanager

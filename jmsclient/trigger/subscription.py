@@ -69,6 +69,7 @@ def transport_for(
     if declaration.adopt is not None:
         raise ConfigurationError(
             f"trigger {display_name(declaration.name)!r}: adopt='unshared' needs the client id that owns the subscription; "
+            "even if a Java connection factory has that id, "
             "set client_id in the settings file or JMSCLIENT_CLIENT_ID, or pass Worker(options=WorkerOptions(client_id=…))"
         )
     return StandbyTransport(str(spec.name), transport, urls, timeout)

@@ -40,6 +40,9 @@ def exists(url, queue):
         ("embedded", {}),
         ("embedded", {"transacted": True}),
         ("embedded", {"outbox": True}),
+        pytest.param("classic", {}, marks=real),
+        pytest.param("classic", {"transacted": True}, marks=real),
+        pytest.param("classic", {"outbox": True}, marks=real),
         pytest.param("rabbitmq42", {}, marks=real),
         pytest.param("rabbitmq42", {"outbox": True}, marks=real),
     ],
@@ -58,7 +61,7 @@ def test_reply_to_a_temporary_queue_that_has_gone_is_dropped(request, name, emit
         wait_until(lambda: texts(emitted, "reply_dropped"))
         wait_until(lambda: worker.triggers[name].counters["completed"] == 1 + has_replied)
         assert worker.triggers[name].counters["failed"] == 0
-    assert broker == "embedded" or not exists(url, answers.name)
+    assert broker != "rabbitmq42" or not exists(url, answers.name)
 
 
 @real

@@ -28,7 +28,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Begun, Receipt, Sender
-from jmsclient.transport.replies import TemporaryQueueGoneError, is_reply_queue
+from jmsclient.transport.replies import TemporaryQueueGoneError, is_reply_queue, note_temporary
 from jmsclient_amqp.codec.encoding import encode_all
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import is_type_mismatch, limit_reached, link_lost, link_refused
@@ -95,15 +95,20 @@ class AmqpSender(Sender):
         """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_sender`."""
         try:
             self._open(deadline)
-        except InvalidDestinationError as error:
+        except JmsClientError as error:
             self._check_temporary(error)
             raise
 
-    def _check_temporary(self, refusal: BaseException | None) -> None:
-        """Raise TemporaryQueueGoneError if the broker has refused a reply because it does not know the temporary queue."""
-        queue = self._destination
-        if isinstance(refusal, InvalidDestinationError) and is_reply_queue(queue) and self._context.product.is_temporary(queue):
-            raise TemporaryQueueGoneError(f"the temporary queue {display_name(queue)} has gone") from refusal
+    def _check_temporary(self, error: JmsClientError) -> None:
+        """Raise TemporaryQueueGoneError if the broker does not know a temporary destination, and mark its other errors."""
+        destination, product = self._destination, self._context.product
+        if not (product.is_temporary(destination) and (is_reply_queue(destination) or product.reserves_temporary_names)):
+            return
+        is_invalid = isinstance(error, InvalidDestinationError) or isinstance(error.__cause__, InvalidDestinationError)
+        # ActiveMQ Classic reports a missing destination with a general condition, whose description is only the name.
+        if is_invalid or str(error.args[0]).endswith((f"amqp:internal-error: {destination.name}", f"(failed: {destination.name})")):
+            raise TemporaryQueueGoneError(f"the temporary destination {display_name(destination)} has gone") from error
+        note_temporary(error)
 
     def _open(self, deadline: float | None) -> None:
         blocked_error = None
@@ -274,7 +279,7 @@ class AmqpSender(Sender):
         batch.blocked = batch.blocked or self._in_alarm
         exchange = self._address_format.exchange(self._destination) is not None
         error = send_error(batch, self._destination.address, confirm_timeout, exchange=exchange)
-        self._check_temporary(error.__cause__)
+        self._check_temporary(error)
         raise error
 
     @property

@@ -77,6 +77,8 @@ class ProductProfile:
     """Whether the terminus must be marked durable for the queue to survive a broker restart."""
     temporary_destinations: bool = True
     """Whether the broker can create temporary destinations."""
+    reserves_temporary_names: bool = False
+    """Whether `temporary_names` cannot match an ordinary destination. If it can, it applies only to replies."""
     temporary_names: str | None = None
     """A regular expression for the start of a temporary queue's name."""
     lookup_names_queue: bool = False
@@ -193,7 +195,8 @@ CLASSIC: Final = ProductProfile(
     counts=False,
     delays_if_offered=True,
     keeps_returned=True,
-    temporary_names="temp-queue://",
+    temporary_names="temp-(queue|topic)://",
+    reserves_temporary_names=True,
 )
 RABBITMQ_3: Final = ProductProfile(
     provider="rabbitmq",

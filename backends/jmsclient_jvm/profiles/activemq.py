@@ -9,12 +9,20 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, ClassVar
+from urllib.parse import urlencode
 
-from jmsclient.destination import Queue
-from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, ResourceAllocationError
+from jmsclient.destination import Destination, Queue, display_name
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    InvalidDestinationError,
+    JmsClientError,
+    ResourceAllocationError,
+)
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.errors import SendRefusedAtCommitError, causes, describe, standard_error
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.tls.failures import handshake_error, tls_error
 from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
@@ -24,15 +32,25 @@ from jmsclient_jvm.tls.warnings import is_first_warning
 DEFAULT_PORT = 61616
 _HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|channel has already failed|AMQ219013")
 """Matches the errors for a server that accepted the connection, but did not speak the protocol."""
+_CLASSIC_REFUSALS: dict[str, type[JmsClientError]] = {
+    "Transaction marked rollback only": SendRefusedAtCommitError,
+    "DestinationDoesNotExistException": InvalidDestinationError,
+    "ResourceAllocationException": ResourceAllocationError,
+    "is not authorized to write": ConfigurationError,
+}
+"""Classic's refusals by their text, because a javax.jms client cannot load the exception classes of a jakarta.jms broker."""
+_MAX_SEND_MILLISECONDS = 2**31 - 1
 
 
 class _ActiveMqProfile(Profile):
-    """The short URLs and the TLS errors that both clients share."""
+    """The short URLs, the destination options and the TLS errors that both clients share."""
 
     _factory_class: ClassVar[str]
     _tls_factory_class: ClassVar[str]
     _tls_url: ClassVar[str]
     """The client's URL for TLS with host name verification. `{}` stands for the host and port."""
+    _name_options: ClassVar[str]
+    """A pattern for the destination options that the client reads from the destination's name."""
     _tls: TlsSettings | None = None
     _stores: KeyStores | None = None
 
@@ -65,6 +83,21 @@ class _ActiveMqProfile(Profile):
     def _use_stores(self, factory: Any, stores: KeyStores) -> None:
         raise NotImplementedError
 
+    def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
+        options = {name: value for name, value in destination.properties if re.fullmatch(self._name_options, name)}
+        if options.get("consumer.prefetchSize", "0") != "0":
+            raise InvalidDestinationError(
+                f"{display_name(destination)}: remove consumer.prefetchSize, because prefetched messages count as delivered "
+                "after a lost connection; use readAheadAllowed=YES instead"
+            )
+        if options:
+            if destination.jndi:
+                raise InvalidDestinationError(f"{display_name(destination)}: set {', '.join(options)} in its JNDI entry instead")
+            setters = tuple(pair for pair in destination.properties if pair[0] not in options)
+            separator = "&" if "?" in destination.name else "?"
+            destination = replace(destination, name=destination.name + separator + urlencode(options), properties=setters)
+        return super().java_destination(session, context, destination, takes=takes)
+
     def connect_error(self, exception: Any, error: JmsClientError, endpoint: Endpoint) -> JmsClientError:
         if not isinstance(error, ConnectionLostError):
             return error
@@ -92,6 +125,7 @@ class ArtemisProfile(_ActiveMqProfile):
     individual_acknowledge = (101, "getCoreMessage.acknowledge")  # The core client buffers these acknowledgements until the commit.
     _factory_class = _tls_factory_class = "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory"
     _tls_url = "tcp://{}?sslEnabled=true&verifyHost=true"
+    _name_options = r"exclusive|durable|\w+(-\w+)+"
     _store_folder: TemporaryDirectory[str] | None = None
 
     def _use_stores(self, factory: Any, stores: KeyStores) -> None:
@@ -121,6 +155,9 @@ class ArtemisProfile(_ActiveMqProfile):
 
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getConsumerWindowSize())
+
+    def reconnection_advice(self, factory: Any) -> str | None:
+        return "remove set.reconnectAttempts, and list the hosts as artemis://one,two" if factory.getReconnectAttempts() else None
 
     def acknowledgement_transaction(self, session: Any) -> Any:
         # Use reflection, because the JMS interface hides `getCoreSession`.
@@ -152,6 +189,7 @@ class OpenWireProfile(_ActiveMqProfile):
     _factory_class = "org.apache.activemq.ActiveMQConnectionFactory"
     _tls_factory_class = "org.apache.activemq.ActiveMQSslConnectionFactory"
     _tls_url = "ssl://{}?socket.verifyHostName=true"
+    _name_options = r"(consumer|producer)\..+"
 
     def _use_stores(self, factory: Any, stores: KeyStores) -> None:
         if not hasattr(factory, "setKeyAndTrustManagers"):
@@ -160,6 +198,8 @@ class OpenWireProfile(_ActiveMqProfile):
 
     def configure(self, factory: Any) -> None:
         factory.getPrefetchPolicy().setQueuePrefetch(0)
+        factory.getPrefetchPolicy().setDurableTopicPrefetch(0)
+        factory.getPrefetchPolicy().setOptimizeDurableTopicPrefetch(0)
         factory.setWatchTopicAdvisories(False)  # otherwise temporary queues need a broker with advisories
         policy = factory.getRedeliveryPolicy()  # by default the client delays redeliveries and gives up after six
         policy.setMaximumRedeliveries(-1)
@@ -171,6 +211,26 @@ class OpenWireProfile(_ActiveMqProfile):
 
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getPrefetchPolicy().getQueuePrefetch())
+
+    def subscription_prefetch_advice(self, factory: Any) -> str | None:
+        return "use set.prefetchPolicy.durableTopicPrefetch=0" if factory.getPrefetchPolicy().getDurableTopicPrefetch() else None
+
+    def reconnection_advice(self, factory: Any) -> str | None:
+        has_failover = str(factory.getBrokerURL()).startswith(("failover:", "discovery:"))
+        return "list the hosts as openwire://one,two instead of using failover:" if has_failover else None
+
+    def set_synchronous(self, factory: Any, producer: Any, is_synchronous: bool) -> None:
+        """Set a send timeout, which is this client's only way to make a single producer synchronous."""
+        producer.setSendTimeout(factory.getSendTimeout() or (_MAX_SEND_MILLISECONDS if is_synchronous else 0))
+
+    def is_send_refusal(self, exception: Any) -> bool:
+        """Recognise a known refusal by its text, and that of a broker plugin by the broker's stack trace."""
+        methods = (str(frame.getMethodName()) for cause in causes(exception) for frame in cause.getStackTrace())
+        return self.error(exception, describe(exception)) is not None or "processMessage" in methods
+
+    def error(self, exception: Any, text: str) -> JmsClientError | None:
+        kind = next((kind for phrase, kind in _CLASSIC_REFUSALS.items() if phrase in text), None)
+        return None if kind is None else standard_error(exception, text) or kind(text)
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
         return replace(detected, shared_subscriptions=False, delayed_delivery=True, priorities=False, pipelines_sends=True)

@@ -110,6 +110,14 @@ class Profile:
         """Return whether an idle consumer may hold messages. If so, consumers are closed after each message."""
         return True
 
+    def subscription_prefetch_advice(self, factory: Any) -> str | None:
+        """Return how to turn off a separate prefetch for durable subscriptions, or None if none is known to be on."""
+        return None
+
+    def reconnection_advice(self, factory: Any) -> str | None:
+        """Return how to turn the client's own reconnection off, or None if it is not known to be on."""
+        return None
+
     def capabilities(self, detected: Capabilities) -> Capabilities:
         """Return the capabilities of this vendor, given the capabilities `detected` from the provider's JMS version."""
         return detected
@@ -134,6 +142,10 @@ class Profile:
         for name, value in destination.properties:
             set_property(target, name.removeprefix("vendor."), value)
         return target
+
+    def is_temporary(self, api: Any, target: Any) -> bool:
+        """Return whether a Java destination is known to be temporary. A class that implements both interfaces proves nothing."""
+        return isinstance(target, api.TemporaryQueue) != isinstance(target, api.TemporaryTopic)
 
     def reuses_temporary(self, destination: Destination) -> bool:
         """Return whether a temporary destination is reached through its original Java object, rather than by its name."""
@@ -191,6 +203,13 @@ class Profile:
 
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:
         """Adjust the producer or the Java message before each send."""
+
+    def set_synchronous(self, factory: Any, producer: Any, is_synchronous: bool) -> None:
+        """Make each send of a producer wait for the broker, even in a transaction, or restore the factory's setting."""
+
+    def is_send_refusal(self, exception: Any) -> bool:
+        """Return whether an exception for the ExceptionListener concerns only a send, whose transaction then cannot commit."""
+        return False
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         """Set the delivery delay of the next message.

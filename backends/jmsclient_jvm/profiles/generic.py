@@ -38,6 +38,10 @@ class GenericProfile(Profile):
         values = [value for name, value in prefetch_settings(factory).items() if name in KNOWN_PREFETCH_SETTINGS]
         return not values or any(values)
 
+    def reconnection_advice(self, factory: Any) -> str | None:
+        has_failover = hasattr(factory, "getRemoteURI") and str(factory.getRemoteURI()).startswith("failover:")  # Qpid JMS
+        return "remove failover: from its address" if has_failover else None
+
 
 def prefetch_advice(factory: Any) -> str:
     """Return advice on how to turn a client's prefetch off."""

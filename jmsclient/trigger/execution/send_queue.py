@@ -24,6 +24,7 @@ from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
 from jmsclient.transport.openings import SessionLimitError
+from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
@@ -359,7 +360,7 @@ class SendQueue:
         now = self._clock.monotonic()
         if publication.refused_at is None:
             publication.refused_at = now
-        return now - publication.refused_at >= REFUSAL_TIMEOUT
+        return now - publication.refused_at >= (TEMPORARY_REFUSAL_TIMEOUT if concerns_temporary(error) else REFUSAL_TIMEOUT)
 
     def _drop_if_empty(self, backlog: SendBacklog) -> None:
         if not backlog.waiting and not backlog.sending:

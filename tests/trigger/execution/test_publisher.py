@@ -11,6 +11,8 @@ import pytest
 from jmsclient import Delivery, Message, Status, Worker, connect, errors
 from jmsclient.errors import SendError
 from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.testing.scripted.session import ScriptedSession
+from jmsclient.transport.replies import note_temporary
 from jmsclient.trigger.execution import send_queue
 from tests.support.trigger.publishing import (
     FULL,
@@ -128,6 +130,29 @@ def test_unconfirmed_send_is_parked_and_can_be_resent(shop, monkeypatch, kind, f
     (last,), stored = shop.backend.waiting("last"), shown["outgoing"][1]
     assert (last.message_id, last.expiration) == (stored["message_id"], stored["expiration"])
     assert (last.priority, last.properties()) == (7, {"tenant": "é"})
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+def test_unexplained_refusal_by_a_temporary_destination_is_retried_briefly(shop, events, monkeypatch, outbox):
+    monkeypatch.setattr(send_queue, "TEMPORARY_REFUSAL_TIMEOUT", 0.01)
+    monkeypatch.setattr("jmsclient.outbox.sender.TEMPORARY_REFUSAL_TIMEOUT", 0.01)
+    monkeypatch.setattr("jmsclient.outbox.relay.RETRY_INTERVAL", 0.02)
+    note_temporary(error := errors.IllegalStateError("unknown reason"))
+    real, refusals = ScriptedSession.open_sender, []
+
+    def open_sender(session, destination, deadline):
+        if destination.name == "bad":
+            refusals.append(destination)
+            raise error
+        return real(session, destination, deadline)
+
+    monkeypatch.setattr(ScriptedSession, "open_sender", open_sender)
+    shop.order("bad", "out")
+    with shop.worker(outbox=outbox):
+        wait_until(lambda: "outbox_refused" in [event.name for event in events] if outbox else shop.stored())
+        wait_until(lambda: shop.bodies("out") == ["m1"])
+    assert shop.ran == ["m0", "m1"]
+    assert len(refusals) >= 2
 
 
 def test_join_with_an_unconfirmed_send_is_parked_with_its_outgoing_messages(shop):

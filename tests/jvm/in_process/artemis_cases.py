@@ -1,0 +1,70 @@
+"""Late replies and a Java program's settings, on the Artemis at JVM_URL."""
+
+import os
+import uuid
+
+import pytest
+
+from jmsclient import ConfigurationError, Delivery, Worker, WorkerOptions, connect
+from tests.support.waiting import TIMEOUT, wait_until
+
+URL = os.environ["JVM_URL"]
+
+
+@pytest.fixture
+def name():
+    return f"q{uuid.uuid4().hex}"
+
+
+def test_worker_adopts_a_subscription_with_the_client_id_of_its_factory(name):
+    with connect(URL, client_id=name) as connection:
+        connection.create_session().create_durable_consumer(f"topic:///{name}", "billing").close()
+        connection.send(f"topic:///{name}", "450")
+    worker, handled = Worker(f"{URL}&set.clientID={name}", options=WorkerOptions(client_id=name)), []
+
+    @worker.trigger(f"topic:///{name}", subscription="billing", adopt="unshared")
+    def bill(price: str):
+        handled.append(price)
+
+    with worker:
+        wait_until(lambda: handled == ["450"])
+
+
+def test_other_client_id_than_that_of_the_factory_is_explained(name):
+    with pytest.raises(ConfigurationError, match=f"set client_id='{name}'"):
+        connect(f"{URL}&set.clientID={name}", client_id="other")
+
+
+def test_reconnection_by_the_client_gets_a_warning(caplog):
+    connect(f"{URL}&set.reconnectAttempts=3").close()
+    assert "artemis://one,two" in caplog.text
+
+
+def test_destination_option_reaches_the_broker(name):
+    with connect(URL) as connection:
+        for price in ("450", "460"):
+            connection.send(f"{name}?vendor.last-value-key=article", price, properties={"article": "tea"})
+        session = connection.create_session()
+        wait_until(lambda: [message.body for message in session.create_browser(name)] == ["460"])
+
+
+@pytest.mark.parametrize("has_replied", [False, True])
+@pytest.mark.parametrize("transacted", [False, True])
+def test_late_reply_does_not_fail_its_request(name, transacted, has_replied):
+    worker = Worker(URL, history="memory:")
+
+    @worker.trigger(name, transacted=transacted)
+    def quote(article: str, delivery: Delivery):
+        delivery.reply("450")
+
+    with connect(URL) as connection, worker:
+        session = connection.create_session()
+        answers = session.create_temporary_queue()
+        if has_replied:
+            with session.create_consumer(answers) as consumer:
+                connection.send(name, "early", reply_to=answers)
+                assert consumer.receive(TIMEOUT) is not None
+        answers.delete()
+        connection.send(name, "late", reply_to=answers)
+        wait_until(lambda: worker.triggers[name].counters["completed"] == 1 + has_replied)
+        assert worker.triggers[name].counters["failed"] == 0

@@ -1,0 +1,150 @@
+"""Refused sends and a Java program's settings, on an ActiveMQ Classic that runs in this process from the jars in BROKER_JARS."""
+
+import os
+import uuid
+
+import jpype
+import pytest
+
+from jmsclient import (
+    AcknowledgeMode,
+    Delivery,
+    InvalidDestinationError,
+    ResourceAllocationError,
+    SendError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+    Worker,
+    connect,
+)
+from jmsclient_jvm.slot import Slot
+from tests.support.waiting import TIMEOUT, wait_until
+
+JARS = os.environ["BROKER_JARS"]
+
+
+def activemq(name):
+    return jpype.JClass(f"org.apache.activemq.{name}")
+
+
+@pytest.fixture(scope="module")
+def broker():
+    jpype.startJVM("-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off", classpath=JARS.split(os.pathsep))
+    broker = activemq("broker.BrokerService")()
+    broker.setPersistent(False)
+    broker.setUseJmx(False)
+    broker.getSystemUsage().setSendFailIfNoSpace(True)
+    broker.addConnector("tcp://127.0.0.1:0")
+    broker.start()
+    yield broker
+    broker.stop()
+
+
+@pytest.fixture
+def address(broker):
+    return f"127.0.0.1:{broker.getTransportConnectors()[0].getConnectUri().getPort()}"
+
+
+@pytest.fixture
+def url(address):
+    return f"openwire://{address}?classpath={JARS}"
+
+
+@pytest.fixture
+def name():
+    return f"q{uuid.uuid4().hex}"
+
+
+def queue_on(broker, name):
+    return broker.getDestination(activemq("command.ActiveMQQueue")(name))
+
+
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+@pytest.mark.parametrize("has_replied", [False, True])
+@pytest.mark.parametrize("options", [{}, {"transacted": True}, {"outbox": True}], ids=str)
+def test_late_reply_is_dropped(url, name, caplog, options, has_replied, kind):
+    worker, calls = Worker(url, history="memory:"), []
+
+    @worker.trigger(name, **options)
+    def quote(article: str, delivery: Delivery):
+        calls.append(article)
+        delivery.reply("450")
+
+    with connect(url) as connection, worker:
+        session = connection.create_session()
+        answers = getattr(session, f"create_temporary_{kind}")()
+        if has_replied:
+            with session.create_consumer(answers) as consumer:
+                connection.send(name, "early", reply_to=answers)
+                assert consumer.receive(TIMEOUT) is not None
+        answers.delete()
+        connection.send(name, "late", reply_to=answers)
+        wait_until(lambda: "is dropped" in caplog.text)
+        wait_until(lambda: worker.triggers[name].counters["completed"] == 1 + has_replied)
+    assert calls.count("late") == 1
+    assert "reconnecting" not in caplog.text
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+def test_full_queue_fails_only_its_own_send(broker, url, name, caplog, transacted):
+    queue_on(broker, name).getMemoryUsage().setLimit(1)
+    with connect(url) as connection:
+        connection.send(name, "fills the queue", persistent=False)
+        session = connection.create_session(AcknowledgeMode.TRANSACTED if transacted else AcknowledgeMode.AUTO)
+        producer = session.create_producer(name)
+        if transacted:
+            producer.send("refused at the commit")
+            with pytest.raises(TransactionRolledBackError):
+                session.commit()
+        with pytest.raises(ResourceAllocationError):
+            producer.send("refused")
+        connection.send(f"{name}.other", "accepted")
+        assert len(list(session.create_browser(name))) == 1
+    assert "reconnecting" not in caplog.text
+
+
+def test_durable_subscriber_does_not_prefetch(broker, url, name):
+    with connect(url, client_id=name) as connection:
+        connection.create_session().create_durable_consumer(f"topic:///{name}", "ward")
+        topic = broker.getDestination(activemq("command.ActiveMQTopic")(name))
+        assert [consumer.getPrefetchSize() for consumer in topic.getConsumers()] == [0]
+
+
+@pytest.mark.parametrize(
+    ("setting", "advice"),
+    [("brokerURL=failover:(tcp://{})", "openwire://one,two"), ("prefetchPolicy.all=5", "durableTopicPrefetch=0")],
+)
+def test_risky_setting_is_accepted_with_one_warning(url, address, caplog, setting, advice):
+    for _ in range(2):
+        connect(f"{url}&set.{setting.format(address)}").close()
+    assert caplog.text.count(advice) == 1
+
+
+def test_commit_that_a_failover_interrupted_is_in_doubt(url, name, monkeypatch):
+    def commit(_):
+        raise jpype.JClass("jakarta.jms.TransactionRolledBackException")("Transaction completion in doubt due to failover.")
+
+    monkeypatch.setattr(Slot, "commit", commit)
+    with connect(url) as connection:
+        with pytest.raises(SendError) as raised:
+            connection.send(name, "invoice")
+        assert len(raised.value.in_doubt) == 1
+        session = connection.create_session(AcknowledgeMode.TRANSACTED)
+        session.create_producer(name).send("invoice")
+        with pytest.raises(TransactionInDoubtError):
+            session.commit()
+
+
+def test_destination_options_reach_the_broker(broker, url, name):
+    consumers = []
+    with connect(url) as connection:
+        options = "vendor.consumer.exclusive=true&vendor.consumer.priority=7"
+        connection.create_session().create_consumer(f"{name}?{options}", listener=print)
+        wait_until(lambda: consumers.extend(queue_on(broker, name).getConsumers()) or consumers)
+        consumer = consumers[0].getConsumerInfo()
+        assert (consumer.isExclusive(), consumer.getPriority()) == (True, 7)
+
+
+def test_prefetch_option_is_explained(url, name):
+    with connect(url) as connection, pytest.raises(InvalidDestinationError, match="readAheadAllowed"):
+        connection.create_session().create_consumer(f"{name}?vendor.consumer.prefetchSize=10")

@@ -1,0 +1,30 @@
+"""Behaviour that is specific to the Java clients of ActiveMQ Classic and Artemis."""
+
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.jvm.deployment import Deployment
+from tests.support.brokers.classic import Classic
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import ArtemisCore
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+
+
+def run_cases(name, url, folder, **variables):
+    cases = Path(__file__).with_name("in_process") / name
+    with Deployment(url, folder, **variables) as shop:
+        return shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)
+
+
+def test_classic_cases_pass(tmp_path):
+    broker = Classic(tmp_path)
+    broker.prepare()
+    assert "skipped" not in run_cases("classic_cases.py", "", tmp_path, BROKER_JARS=broker.classpath)
+
+
+def test_artemis_cases_pass(tmp_path, tmp_path_factory):
+    with contextmanager(started)(ArtemisCore, tmp_path_factory) as broker:
+        assert "skipped" not in run_cases("artemis_cases.py", broker.url, tmp_path)
