@@ -10,7 +10,7 @@ from jmsclient.jms.settings.destinations import FLAGS
 from jmsclient.jms.settings.tables import TableValue
 from jmsclient.transport.redaction import redact
 from jmsclient.worker import Worker
-from jmsclient.worker.trigger_tables import TriggerTables
+from jmsclient.worker.trigger_tables import FUNCTION_SETTINGS, TriggerTables
 from jmsclient.worker.worker import config_of
 
 ConfigRow = dict[str, object]
@@ -32,7 +32,7 @@ def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigR
         for key, table_value in values.items():
             if key.startswith("retry."):
                 yield _row(table_value, name, getattr(declared["retry"], key.removeprefix("retry."), None))
-            elif key == "resolver" and key not in definition.settings:  # show the name, not the imported function
+            elif key in FUNCTION_SETTINGS and key not in definition.settings:  # show the name, not the imported function
                 yield _row(table_value, name, table_value.value)
             elif key not in ("history", "concurrency"):  # `history` and `concurrency` are listed with the worker's settings
                 yield _row(table_value, name, declared[key] if key in declared else getattr(declared["options"], key))

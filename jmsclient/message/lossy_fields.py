@@ -1,4 +1,4 @@
-"""Finds the pydantic fields and mapping keys of a body type that are not read back as they are written."""
+"""Finds the pydantic fields, unions of models and mapping keys of a body type that are not read back as they are written."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from inspect import formatannotation
-from types import NoneType
-from typing import Any, get_args
+from itertools import combinations
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.message.annotations import (
@@ -19,6 +20,7 @@ from jmsclient.message.annotations import (
     is_typed_dict,
     resolve_alias,
 )
+from jmsclient.message.xml_bodies import is_xml_model_type
 
 
 def lossy_fields(hint: Any, seen: list[Any]) -> Iterator[str]:
@@ -40,8 +42,29 @@ def lossy_fields(hint: Any, seen: list[Any]) -> Iterator[str]:
         keys = get_args(resolve_alias(parts[0]))
         if str in keys and any(plain in keys for plain in (int, float, bool, NoneType)):
             yield f"keys of type {formatannotation(parts[0])} look alike in JSON"
+    elif get_origin(hint) in (Union, UnionType):
+        models = [member for member in parts if is_from_library(member, "pydantic", "BaseModel")]
+        for first, second in combinations(models, 2):
+            if _hides_model(first, second):
+                form = "XML" if is_xml_model_type(first) else "JSON"
+                yield f"{formatannotation(first)} and {formatannotation(second)} look alike in {form}"
     for part in parts:
         yield from lossy_fields(part, seen)
+
+
+def _hides_model(first: Any, second: Any) -> bool:
+    """Return whether every body of the second model fits the first equally well, so that pydantic chooses the first."""
+    if _root_tag(first) != _root_tag(second):
+        return False
+    own, sent = ({field.alias or name: field for name, field in model.model_fields.items()} for model in (first, second))
+    return all(name in sent for name, field in own.items() if field.is_required()) and all(
+        name in own and own[name].annotation == field.annotation and own[name].metadata in ([], field.metadata)
+        for name, field in sent.items()
+    )
+
+
+def _root_tag(model: Any) -> object:
+    return (model.__xml_tag__ or model.__name__, model.__xml_ns__, model.__xml_nsmap__) if is_xml_model_type(model) else None
 
 
 def _lossy_model_fields(model: Any, seen: list[Any]) -> Iterator[str]:

@@ -91,6 +91,7 @@ class Message:
 
     Args:
         body: Text, bytes or None. A dict, list, dataclass, pydantic model or msgspec Struct is sent as JSON in a TEXT message.
+            An ElementTree element or a pydantic-xml model is sent as XML text.
         kind: MAP or STREAM sends a dict or list of scalars as that JMS kind instead of JSON.
         properties: Application properties.
         correlation_id: The id that links a reply to its request.

@@ -6,6 +6,7 @@ MessageFormatError with the field's name but never its value, to keep bodies out
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -20,6 +21,10 @@ from jmsclient.message.content import Content, MessageKind
 from jmsclient.message.json_text import check_json_size, parse_json, to_json
 from jmsclient.message.text_codec import BOM, as_bytes, decode_text
 from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan, JsonNumber, type_name, with_article
+from jmsclient.message.xml_bodies import is_element_type, is_xml_model_type, is_xml_text, parse_xml, to_xml
+
+JAVA_STREAM_HEADER = b"\xac\xed\x00\x05"
+_LINE_NUMBER = re.compile(r"\[line -?\d+]: ")
 
 
 def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
@@ -35,13 +40,56 @@ def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
         hint = dict
     if hint in (str, bytes, dict):
         return lambda body: _to_builtin(body, hint)
+    if is_element_type(hint):
+        return parse_xml
     plan = FieldPlan(_model_converter, [] if problems is None else problems)
     if is_subclass(hint, Mapping) or is_dataclass(hint):
         return _body_converter(hint, plan) if plan.supports(hint) else None
-    if (convert := _model_converter(hint)) is not None or get_origin(hint) not in (Union, UnionType):
-        return convert
+    is_union = get_origin(hint) in (Union, UnionType)
+    if (convert := _model_converter(hint)) is not None:
+        xml_models = list(filter(is_xml_model_type, get_args(hint) if is_union else (hint,)))
+        return _xml_model_converter(xml_models, convert) if xml_models else convert
+    if not is_union:
+        return None
     plan.check_union(get_args(hint))
     return _union_converter(get_args(hint), problems)
+
+
+def value_converter(hint: Any) -> Convert:
+    """Return a function that converts a decoder's plain data. Unlike a body, that may be a list or a single value."""
+    convert_body, convert_field = converter(hint), FieldPlan(_model_converter, []).converter(hint)
+
+    def convert_value(value: Any) -> Any:
+        if convert_body is not None and isinstance(value, dict | str | bytes | None):
+            return convert_data(convert_body, value)
+        try:
+            return convert_field(value)
+        except FieldError as error:
+            location = f"field {_format_path(error.path)!r}" if error.path else "the body"
+            raise MessageFormatError(f"{location} {error.text}") from error.__cause__
+
+    return convert_value
+
+
+def _xml_model_converter(models: list[Any], convert_json: Convert) -> Convert:
+    """Return a converter that reads XML into the first pydantic-xml model that fits, and other bodies like any pydantic model."""
+    validation_error, parsing_error = sys.modules["pydantic"].ValidationError, sys.modules["pydantic_xml"].ParsingError
+
+    def convert_body(body: Any) -> Any:
+        if not is_xml_text(body):
+            return convert_json(body)
+        # pydantic-xml uses lxml if that is installed, so it gets text without a declaration, a DTD or comments.
+        text, problems = to_xml(parse_xml(body)), []
+        for model in models:
+            try:
+                return model.from_xml(text)
+            except validation_error as error:
+                problems.append(_LINE_NUMBER.sub("", _describe_without_values(error)))
+            except (parsing_error, SyntaxError) as error:
+                problems.append(str(error))
+        raise MessageFormatError(f"the body is invalid: {'; '.join(problems)}")
+
+    return convert_body
 
 
 def _model_converter(hint: Any) -> Convert | None:
@@ -102,10 +150,25 @@ def convert_content(convert: Convert, content: Content) -> Any:
         return convert(body)
     except MessageFormatError:
         if not isinstance(body, bytes) or content.kind is not MessageKind.BYTES:
+            if isinstance(body, bytes) and body.startswith(JAVA_STREAM_HEADER):
+                raise MessageFormatError(
+                    "the body is a serialized Java object (ObjectMessage); read it with decode=java_object from "
+                    "jmsclient.decoders, or take it as bytes"
+                ) from None
             raise
     wire = content.wire_details()
     content_type = (wire and wire.content_type) or content.header("content_type")
     return convert(decode_text(body, content_type, wire.content_encoding if wire else None))
+
+
+def convert_data(convert: Convert, data: Any) -> Any:
+    """Apply `convert` to a decoder's result. If that is bytes that cannot be converted, decode them as text and try again."""
+    try:
+        return convert(data)
+    except MessageFormatError:
+        if not isinstance(data, bytes):
+            raise
+    return convert(decode_text(data, None, None))
 
 
 def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> Any:

@@ -265,6 +265,8 @@ def _dataclass_converter(hint: Any, plan: FieldPlan) -> Convert:
 
     def convert(value: Any) -> Any:
         if not isinstance(value, dict):
+            if isinstance(value, target):  # a decoder has built it
+                return value
             raise _type_mismatch(value, target.__name__)
         values = {}
         for name, element in value.items():
@@ -317,7 +319,7 @@ def _collection_converter(kind: Any, type_args: tuple[Any, ...], plan: FieldPlan
     converters = [plan.converter(element) for element in type_args if element is not Ellipsis] or [plan.converter(Any)]
 
     def convert(value: Any) -> Any:
-        if not isinstance(value, list | tuple):
+        if not isinstance(value, (list, tuple, kind)):
             raise _type_mismatch(value, "list")
         if is_fixed_length and len(value) != len(converters):
             raise FieldError(f"is a list of {len(value)} items, expected {len(converters)}")

@@ -37,6 +37,7 @@ class Arrival:
         "exceeded_limit",
         "expires_at",
         "handed_over",
+        "key_bodies",
         "locked_until",
         "order_key",
         "order_key_error",
@@ -48,6 +49,8 @@ class Arrival:
     )
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
+    key_bodies: dict[int, Any] | None
+    """The bodies that were decoded for `order_by`, by the decoder's id, until `id_from` has read them. Usually unset."""
     order_key_error: str
     """Why a trigger's `order_by` function gave no key. The attribute is unset if it gave one."""
     exceeded_limit: str

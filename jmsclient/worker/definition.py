@@ -9,6 +9,7 @@ from typing import Any, Literal, TypedDict, Unpack
 from jmsclient.clock import Seconds
 from jmsclient.destination import Destination
 from jmsclient.history.contract import DocumentHistory
+from jmsclient.message import Message
 from jmsclient.options import (
     HistoryUnavailablePolicy,
     InDoubtPolicy,
@@ -92,8 +93,11 @@ class TriggerSettings(TypedDict, total=False):
     batch_wait: Seconds
     """How long to wait for a batch to fill. Default: 0."""
     id_from: str | Callable[..., Any] | None
-    """The business key for duplicate detection: a JMESPath expression such as "body.order_id", or a function of the message or its
-    body. Default: the `uuid` property, else the message id."""
+    """The business key for duplicate detection: a JMESPath expression such as "body.order_id", a path such as
+    "xpath:.//OrderId", or a function of the message or its body. Default: the `uuid` property, else the message id."""
+    decode: Callable[[Message], Any] | None
+    """A function that returns a message's body and does not block, such as those of `jmsclient.decoders`. Plain data from it is
+    validated against the handler's annotation, and any other object is passed as it is. Default: None."""
     timeout: Seconds | None
     """The time limit for one handler call. After it, an async handler is cancelled, and the message of a plain handler becomes In
     Doubt. Default: None.

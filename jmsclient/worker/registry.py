@@ -8,6 +8,7 @@ from __future__ import annotations
 import warnings
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any, TypeVar, cast
 
@@ -64,8 +65,22 @@ def destinations_of(declared: Mapping[str, Any]) -> tuple[Destination, ...]:
 def _check_signature(definition: TriggerDefinition) -> None:
     settings = definition.settings
     bind_handler(
-        definition.function, batch=settings.get("batch", 1), join=definition.join, transacted=settings.get("transacted", False)
+        definition.function,
+        batch=settings.get("batch", 1),
+        join=definition.join,
+        transacted=settings.get("transacted", False),
+        decode=settings.get("decode"),
     )
+
+
+def _body_problems(definition: TriggerDefinition) -> list[str]:
+    """Describe the body types that JSON cannot carry, unless the code or the settings file gives the trigger a decoder."""
+    if definition.settings.get("decode") is not None or not (problems := conversion_problems(definition.function)):
+        return []
+    with suppress(ConfigurationError):  # the worker reports invalid settings when it starts
+        if TriggerTables().apply(definition, imports=False).settings.get("decode") is not None:
+            return []
+    return problems
 
 
 class TriggerRegistry:
@@ -197,11 +212,11 @@ class TriggerRegistry:
             definition = TriggerDefinition(function, destination, join, cast("TriggerSettings", settings), has_default_name)
             try:
                 _check_signature(definition)
-            except ConfigurationError:  # the handler may still be valid, because the settings file may set `batch` or `transacted`
-                _check_signature(TriggerTables().apply(definition))
+            except ConfigurationError:  # the settings file may make the handler valid, with `batch`, `transacted` or `decode`
+                _check_signature(TriggerTables().apply(definition, imports=False))
             self._check_not_running(name)
-            for problem in conversion_problems(function):
-                warnings.warn(f"{problem}, so a body may not arrive as it was sent; use another type", stacklevel=2)
+            for problem in _body_problems(definition):
+                warnings.warn(f"{problem}, so a body may not arrive as it was sent; use another type, or set decode=", stacklevel=2)
             self._add(name, definition)
             return function
 

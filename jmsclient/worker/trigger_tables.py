@@ -29,6 +29,8 @@ from jmsclient.options import Retry, TriggerOptions
 from jmsclient.settings import SETTINGS, TEST_HISTORY_URL, SettingsSource
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
 
+FUNCTION_SETTINGS = ("resolver", "decode")
+"""The settings that a table gives as MODULE:FUNCTION."""
 _ALIASES = {"retry": "retry.times", "retries": "retry.times"} | {f"options.{key}": key for key in TriggerOptions.__annotations__}
 
 
@@ -73,7 +75,7 @@ def _parsers() -> dict[str, ValueParser]:
         **plain_parsers(annotations),
         "history": _parse_history,
         "subscription": _parse_subscription,
-        "resolver": _parse_function_name,
+        **dict.fromkeys(FUNCTION_SETTINGS, _parse_function_name),
         "error_destination": lambda text: None if text.lower() == "false" else parse_destination(check_not_boolean(text)),
         "id_from": lambda text: None if text.lower() == "false" else check_not_boolean(text),
         "concurrency": SETTINGS["concurrency"].parse,
@@ -111,15 +113,19 @@ class TriggerTables:
                 raise ConfigurationError(f"{error} (set by {', '.join(origins)})") from error
             raise
 
-    def apply(self, definition: TriggerDefinition) -> TriggerDefinition:
-        """Fill in the settings that the code omits, and resolve the destinations."""
+    def apply(self, definition: TriggerDefinition, *, imports: bool = True) -> TriggerDefinition:
+        """Fill in the settings that the code omits, and resolve the destinations.
+
+        Without `imports`, a function stays a name, because its module may not have defined it yet.
+        """
         if not self.values and not self.destinations.values:
             return definition
         values, resolve = self.of(definition), self.destinations.resolve
         settings: dict[str, Any] = {key: entry.value for key, entry in values.items() if key in TriggerSettings.__annotations__}
         settings |= definition.settings
-        if "resolver" not in definition.settings and settings.get("resolver") is not None:
-            settings["resolver"] = _import_function(values["resolver"])
+        for key in FUNCTION_SETTINGS:
+            if imports and key not in definition.settings and settings.get(key) is not None:
+                settings[key] = _import_function(values[key])
         settings["options"] = with_defaults(settings["options"], values)
         retry = {key.removeprefix("retry."): entry for key, entry in values.items() if key.startswith("retry.")}
         if retry and "retry" not in settings:

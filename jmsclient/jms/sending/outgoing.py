@@ -29,6 +29,7 @@ from jmsclient.message.content import metadata_size
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.json_text import has_fields
 from jmsclient.message.wire import WireDetails
+from jmsclient.message.xml_bodies import is_element_type
 from jmsclient.options import check_seconds, checked_flag
 from jmsclient.transport.origin import unproven_properties
 
@@ -59,7 +60,11 @@ def checked_priority(priority: int) -> int:
 def check_bodies(bodies: object) -> None:
     """Raise ConfigurationError if `send_many` got one body, whose keys, characters or fields it would send as messages."""
     is_iterable_model = has_fields(bodies) and hasattr(bodies, "model_dump") and not hasattr(bodies, "root")
-    if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | Message) or is_iterable_model:
+    if (
+        isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | Message)
+        or is_iterable_model
+        or is_element_type(type(bodies))
+    ):
         raise ConfigurationError(f"send_many got one {type(bodies).__name__}: pass a list of bodies, or call send")
 
 

@@ -17,6 +17,7 @@ from types import NoneType, UnionType
 from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from jmsclient.aio import Session as AsyncSession
+from jmsclient.decoders.type_decoder import Decoder
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import logger_of
 from jmsclient.history.contract import HistoryTransaction, TransactionStyle
@@ -25,6 +26,8 @@ from jmsclient.message import Message
 from jmsclient.message.lossy_fields import lossy_fields
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.typed_fields import Convert
+from jmsclient.message.xml_bodies import is_element_type
+from jmsclient.trigger.declaration.decoding import decoded_argument
 from jmsclient.trigger.declaration.joins import JoinSpec, set_in_order
 from jmsclient.trigger.declaration.orm import is_async_orm_session, is_orm_session, with_orm_session
 from jmsclient.trigger.declaration.signatures import (
@@ -52,22 +55,26 @@ STYLE_REQUIREMENTS: dict[TransactionStyle, str] = {
 }
 
 
-def bind_handler(function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool) -> Call:
+def bind_handler(
+    function: Callable[..., Any], *, batch: int, join: JoinSpec | None, transacted: bool, decode: Decoder | None = None
+) -> Call:
     """Return the callable through which a trigger with these settings calls its handler.
 
     Raises:
         ConfigurationError: The handler's signature does not suit the settings.
     """
     if join is None or not join.collects_sets:
-        return (bind if batch == 1 else BatchCall)(function, transacted=transacted)
+        return (bind if batch == 1 else BatchCall)(function, transacted=transacted, decode=decode)
     if join.kind == "xor":
-        call = bind(function)
+        call = bind(function, decode=decode)
         return lambda message, delivery: call(set_in_order(message, delivery.history_entry, join)[0], delivery)
-    set_call = SetCall(function)
+    set_call = SetCall(function, decode)
     return lambda message, delivery: set_call(set_in_order(message, delivery.history_entry, join), delivery)
 
 
-def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[[Message, Delivery], Any]:
+def bind(
+    function: Callable[..., Any], *, transacted: bool = False, decode: Decoder | None = None
+) -> Callable[[Message, Delivery], Any]:
     """Return a function that calls the handler with arguments built from a message and its delivery.
 
     For an `async def` handler, the returned function returns the awaitable.
@@ -75,7 +82,7 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
     Raises:
         ConfigurationError: A parameter cannot be filled, or the handler is a generator.
     """
-    arguments, invoke = _plan_arguments(function, lambda hint: hint, transacted=transacted)
+    arguments, invoke = _plan_arguments(function, lambda hint: hint, decode, transacted=transacted)
     checked_function = _with_session(function, _with_result_check(function, invoke))
 
     def call(message: Message, delivery: Delivery) -> Any:
@@ -143,16 +150,20 @@ def _encloses_async(function: Callable[..., Any]) -> bool:
     return False
 
 
-def bind_key_function(setting: str, function: Any) -> Callable[[Message], Any]:
+def bind_key_function(setting: str, function: Any, decode: Decoder | None = None) -> Callable[[Message], Any]:
     """Bind a key function like a handler. A parameter without an annotation gets the message. Raises ConfigurationError."""
     try:
-        arguments, invoke = _plan_arguments(function, lambda hint: hint or Message, transacted=False)
+        arguments, invoke = _plan_arguments(function, _key_parameter_type, decode, transacted=False)
     except ConfigurationError as error:
         raise ConfigurationError(f"{setting}={str(error).removeprefix('handler ')}") from error
     if is_async(function) or not arguments or _delivery_argument in arguments or _transaction_argument in arguments:
         raise ConfigurationError(f"{setting}={_name(function)}: expected a plain function that takes the Message or its body")
     no_delivery: Any = None
     return lambda message: invoke(*[argument(message, no_delivery) for argument in arguments])
+
+
+def _key_parameter_type(hint: Any) -> Any:
+    return hint or Message
 
 
 def _with_result_check(function: Callable[..., Any], invoke: Callable[..., Any]) -> Callable[..., Any]:
@@ -203,7 +214,7 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
 def warn_of_result(function: Callable[..., Any], result: object) -> None:
     """Log once per handler that its result is dropped, if the result looks like a message that it meant to send."""
     kind = type(result)
-    if issubclass(kind, _BODY_TYPES) or any(hasattr(kind, name) for name in _MODEL_ATTRIBUTES):
+    if issubclass(kind, _BODY_TYPES) or is_element_type(kind) or any(hasattr(kind, name) for name in _MODEL_ATTRIBUTES):
         _warn_of_result(_name(function), kind.__name__)
 
 
@@ -218,9 +229,9 @@ class BatchCall:
     A session or a transaction is not a list, because the messages share it.
     """
 
-    def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
+    def __init__(self, function: Callable[..., Any], *, transacted: bool = False, decode: Decoder | None = None) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._arguments, invoke = _plan_arguments(function, _list_element_type, transacted=transacted)
+        self._arguments, invoke = _plan_arguments(function, _list_element_type, decode, transacted=transacted)
         self._function = _with_session(function, _with_result_check(function, invoke))
         self._is_shared = [argument in (_session_argument, _transaction_argument) for argument in self._arguments]
         self._per_message = [argument for argument, shared in zip(self._arguments, self._is_shared, strict=True) if not shared]
@@ -249,9 +260,9 @@ class SetCall:
     Each parameter is the set's single `Delivery`, its history transaction, or a `list` with one element per destination.
     """
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], decode: Decoder | None = None) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
-        self._arguments, invoke = _plan_arguments(function, _set_element_type, transacted=False)
+        self._arguments, invoke = _plan_arguments(function, _set_element_type, decode, transacted=False)
         self._function = _with_session(function, _with_result_check(function, invoke))
 
     def __call__(self, messages: Sequence[Message], delivery: Delivery) -> Any:
@@ -277,7 +288,7 @@ def _list_element_type(hint: Any) -> Any:
 
 
 def _plan_arguments(
-    function: Callable[..., Any], element_type: Callable[[Any], Any], *, transacted: bool
+    function: Callable[..., Any], element_type: Callable[[Any], Any], decode: Decoder | None, *, transacted: bool
 ) -> tuple[list[Argument], Callable[..., Any]]:
     """Return the functions that build the arguments from a message and its delivery, and the callable that takes them in order.
 
@@ -298,7 +309,7 @@ def _plan_arguments(
     except ValueError as error:  # some functions written in C have no signature
         raise ConfigurationError(f"handler {_name(function)}: {error}; wrap it in a function with annotations") from error
     filled = _filled_parameters(parameters, element_type)
-    arguments = [_plan_argument(parameter, function, element_type) for parameter in filled]
+    arguments = [_plan_argument(parameter, function, element_type, decode) for parameter in filled]
     hints = [_annotation(parameter) for parameter in filled]
     if not arguments and _hides_parameters(function, parameters, element_type):
         raise ConfigurationError(f"handler {_name(function)}: its decorator hides its parameters; add @functools.wraps to it")
@@ -322,7 +333,7 @@ def _filled_parameters(parameters: list[Parameter], element_type: Callable[[Any]
     optional = [parameter for parameter in named if parameter not in filled and parameter.kind is not Parameter.KEYWORD_ONLY]
     hints = [element_type(_annotation(parameter)) for parameter in filled]
     if all(map(_is_context, hints)):  # no parameter takes the body yet
-        bodies = [parameter for parameter in optional if converter(element_type(_annotation(parameter))) is not None]
+        bodies = [parameter for parameter in optional if _replaces_default(element_type(_annotation(parameter)))]
         candidates = [parameter for parameter in bodies if not _is_setting(parameter.default)]
         filled += (candidates or ([] if Message in hints else bodies))[:1]
     # If nothing else receives the message, the first parameter is meant to, even though it has a default.
@@ -343,6 +354,11 @@ def _needs_argument(parameter: Parameter, element_type: Callable[[Any], Any]) ->
     if is_orm_session(hint) and parameter.annotation is not hint:  # `Session | None = None` may be the application's own
         return False
     return hint is not None and _is_context(element_type(hint))
+
+
+def _replaces_default(hint: Any) -> bool:
+    """Return whether a parameter of this type may take the body although it has a default. An `Element` may be a template."""
+    return converter(hint) is not None and not any(map(is_element_type, (hint, *get_args(hint))))
 
 
 def _is_setting(default: object) -> bool:
@@ -457,7 +473,9 @@ def _session_argument(_: Message, delivery: Delivery) -> Session | AsyncSession 
     return delivery.handler_session
 
 
-def _plan_argument(parameter: Parameter, function: Callable[..., Any], element_type: Callable[[Any], Any]) -> Argument:
+def _plan_argument(
+    parameter: Parameter, function: Callable[..., Any], element_type: Callable[[Any], Any], decode: Decoder | None
+) -> Argument:
     name, annotation = parameter.name, _annotation(parameter)
     if isinstance(annotation, Unresolved):
         raise ConfigurationError(f"handler {_name(function)}: its annotations cannot be resolved: {annotation.reason}")
@@ -470,6 +488,8 @@ def _plan_argument(parameter: Parameter, function: Callable[..., Any], element_t
         return _session_argument
     if _is_transaction(annotation):
         return _transaction_argument
+    if decode is not None and hint is not None and not _is_context(_list_element_type(hint)):
+        return decoded_argument(decode, hint, for_key=element_type is _key_parameter_type)
     convert = converter(hint)
     if convert is None:
         raise ConfigurationError(f"handler {_name(function)}: parameter {name!r} {_problem(name, annotation, element_type)}")
@@ -478,7 +498,9 @@ def _plan_argument(parameter: Parameter, function: Callable[..., Any], element_t
 
 def _problem(name: str, annotation: Any, element_type: Callable[[Any], Any]) -> str:
     """Return why a parameter cannot be filled, and the most likely remedy."""
-    bodies = "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
+    bodies = (
+        "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct, a pydantic model, an XML Element or, with decode=, any type"
+    )
     expected: dict[object, str] = {
         _list_element_type: f"HistoryTransaction, or list[…] of Message, Delivery, {bodies}",
         _set_element_type: f"Delivery, HistoryTransaction, or list[…] of Message, {bodies}",

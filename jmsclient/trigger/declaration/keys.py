@@ -13,14 +13,18 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
+from jmsclient.decoders.type_decoder import Decoder
 from jmsclient.errors import ConfigurationError, MessageFormatError, describe_error
 from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.json_text import parse_json
 from jmsclient.message.limits import MessageLimitError
+from jmsclient.message.typed_bodies import convert_data
 from jmsclient.system.fork import call_contained
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.binding import bind_key_function, body_argument
+from jmsclient.trigger.declaration.decoding import decode_for_key, is_plain_data
+from jmsclient.trigger.declaration.xpath import compile_xpath, is_xpath
 
 KeyFunction = Callable[[Message], str]
 """Returns a message's key. Raises MessageFormatError if it has none, or whatever the application's function raises."""
@@ -38,17 +42,34 @@ _RELATIVE_NODES = ("subexpression", "index_expression", "projection", "value_pro
 """JMESPath nodes in which only the first child is evaluated against the message."""
 
 
-def key_function(setting: str, source: object) -> KeyFunction:
-    """Return the key function for `source`, which is a function or a JMESPath expression. Raises ConfigurationError."""
-    if isinstance(source, str):
-        return _compile(setting, source)
-    extract = bind_key_function(setting, source)
-    return lambda message: _as_text(call_contained(extract, message), setting)
+def key_function(setting: str, source: object, decode: Decoder | None = None) -> KeyFunction:
+    """Return the key function for `source`: a function, a JMESPath expression or an `xpath:`. Raises ConfigurationError."""
+    if not isinstance(source, str):
+        extract = bind_key_function(setting, source, decode)
+        return lambda message: _as_text(call_contained(extract, message), setting)
+    if is_xpath(source):
+        find, label = compile_xpath(setting, source, decode), f"{setting}={source!r}"
+        return lambda message: _as_text(find(message), label)
+    return _compile(setting, source, decode)
+
+
+def keeping_bodies(order_key: KeyFunction, message: Message) -> str:
+    """Compute the `order_by` key, and keep the decoded body for `id_from`, which is computed later."""
+    message.arrival.key_bodies = {}
+    return order_key(message)
+
+
+def releasing_bodies(id_key: KeyFunction, message: Message) -> str:
+    """Compute the `id_from` key, and free the body that `keeping_bodies` kept."""
+    try:
+        return id_key(message)
+    finally:
+        message.arrival.key_bodies = None
 
 
 def is_expression(order_by: object) -> bool:
-    """Return whether `order_by` is a JMESPath expression, and not just a property's name."""
-    return isinstance(order_by, str) and _EXPRESSION.search(order_by) is not None
+    """Return whether `order_by` is a JMESPath or `xpath:` expression, and not just a property's name."""
+    return is_xpath(order_by) or (isinstance(order_by, str) and _EXPRESSION.search(order_by) is not None)
 
 
 def may_compute_key(arrival: Arrival, max_deliveries: int) -> bool:
@@ -60,18 +81,21 @@ def may_compute_key(arrival: Arrival, max_deliveries: int) -> bool:
     return arrival.delivery_count <= max_deliveries + 1
 
 
-def order_key_function(source: object, max_deliveries: int) -> OrderKeyFunction:
+def order_key_function(
+    source: object, max_deliveries: int, decode: Decoder | None = None, *, keeps_bodies: bool = False
+) -> OrderKeyFunction:
     """Return the key function for an `order_by` setting: a function, an expression or a property name.
 
     If `source` is None, no message has a key. Raises ConfigurationError.
     """
     if source is None:
         return lambda _: None
-    if not isinstance(source, str):
-        return partial(_computed_key, key_function("order_by", source), max_deliveries)
-    if not is_expression(source):
+    if isinstance(source, str) and not is_expression(source):
         return partial(_property_key, source)
-    compute_key = partial(_computed_key, key_function("order_by", source), max_deliveries)
+    function = key_function("order_by", source, decode)
+    compute_key = partial(_computed_key, partial(keeping_bodies, function) if keeps_bodies else function, max_deliveries)
+    if not isinstance(source, str):
+        return compute_key
     # A property may also be named "type" or "body.id", and then takes precedence over the expression.
     return lambda arrival: compute_key(arrival) if (key := _property_key(source, arrival)) is None else key
 
@@ -88,7 +112,7 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
         arrival.order_key = None
         if may_compute_key(arrival, max_deliveries):
             try:
-                key = function(Message.received(arrival.content, arrival.delivery_count))
+                key = function(Message.received(arrival.content, arrival.delivery_count, None, arrival))
                 arrival.order_key = key if len(key) <= _MAX_ORDER_KEY_LENGTH else stored_id(key)
             except MessageLimitError as error:
                 arrival.exceeded_limit = str(error)  # store only the text, because the traceback would keep the parsed body alive
@@ -134,7 +158,7 @@ def _list_as_text(values: Sequence[object], label: str, depth: int) -> str:
     return json.dumps(parts, ensure_ascii=False, separators=(",", ":"))
 
 
-def _compile(setting: str, expression: str) -> KeyFunction:
+def _compile(setting: str, expression: str, decode: Decoder | None) -> KeyFunction:
     import jmespath  # imported here to keep startup fast
     from jmespath.exceptions import JMESPathError, JMESPathTypeError, LexerError
 
@@ -171,7 +195,22 @@ def _compile(setting: str, expression: str) -> KeyFunction:
                 raise kind(f"{error} ({not_json})") from None
         return search(values | {"body": body})
 
-    return extract
+    if decode is None or "body" not in fields:
+        return extract
+
+    def extract_decoded(message: Message) -> str:
+        if not is_plain_data(body := decode_for_key(decode, message)):
+            return extract(message)
+        if isinstance(body, str | bytes):
+            try:
+                body = convert_data(_parse_json, body)
+            except MessageLimitError:
+                raise
+            except MessageFormatError:
+                pass  # the expression reads the text itself
+        return search({name: body if name == "body" else _header(message, name) for name in fields})
+
+    return extract_decoded
 
 
 def _root_fields(node: Any) -> set[str]:

@@ -10,10 +10,12 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Literal
 
 from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import HandlerEventLoop
+from jmsclient.decoders.type_decoder import Decoder
 from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, InvalidSelectorError
 from jmsclient.history.contract import DocumentHistory
@@ -36,8 +38,16 @@ from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
 from jmsclient.trigger.declaration.binding import STYLE_REQUIREMENTS, is_async, takes_transaction, transaction_style, wraps_async
 from jmsclient.trigger.declaration.joins import JoinSpec
-from jmsclient.trigger.declaration.keys import OrderKeyFunction, is_expression, key_function, order_key_function
+from jmsclient.trigger.declaration.keys import (
+    KeyFunction,
+    OrderKeyFunction,
+    is_expression,
+    key_function,
+    order_key_function,
+    releasing_bodies,
+)
 from jmsclient.trigger.declaration.rates import parse_rate
+from jmsclient.trigger.declaration.xpath import is_xpath
 from jmsclient.trigger.middleware import Middleware, is_async_hook
 
 GROUP_ID = "JMSXGroupID"
@@ -77,6 +87,7 @@ class Declaration:
     ordered: bool = True
     order_by: str | bool | Callable[..., Any] | None = None
     id_from: str | Callable[..., Any] | None = None
+    decode: Decoder | None = None
     prefetch: int | None = None
     batch: int = 1
     batch_wait: float = 0.0
@@ -166,8 +177,12 @@ class Declaration:
 
     def _check_functions(self) -> None:
         """Validate the application's callbacks now, because some are first called much later, during a failure."""
+        if self.decode is not None:
+            _check_call("decode", self.decode, "the Message", ("message",))
+            if is_async(self.decode):
+                raise ConfigurationError(f"decode={self.decode!r}: expected a plain function, even for an async handler")
         if self.id_from is not None:
-            key_function("id_from", self.id_from)
+            key_function("id_from", self.id_from, self.decode)
             if self.history is None and self.resolver is None:
                 raise ConfigurationError(
                     f"trigger {display_name(self.name)!r}: id_from= detects no duplicates without a history; set history="
@@ -194,7 +209,7 @@ class Declaration:
             return
         subject = f"trigger {display_name(self.name)!r}: order_by={order_by!r}"
         if callable(order_by) or is_expression(order_by):
-            key_function("order_by", order_by)
+            key_function("order_by", order_by, self.decode)
         elif order_by is not True and (not isinstance(order_by, str) or not order_by or _HEADER.match(order_by)):
             raise ConfigurationError(
                 f"{subject}: expected a property's name, such as 'customer', a path such as 'body.customer', a function, "
@@ -374,9 +389,23 @@ class Declaration:
 
     def order_key_function(self) -> OrderKeyFunction:
         """Return the function that finds a message's `order_by` key."""
-        if callable(self.order_by):
-            return self.context.isolate(order_key_function(self.order_by, self.max_deliveries))
-        return order_key_function(self.order_key, self.max_deliveries)
+        source = self.order_by if callable(self.order_by) else self.order_key
+        function = order_key_function(source, self.max_deliveries, self.decode, keeps_bodies=self._keys_share_bodies)
+        runs_application_code = callable(source) or (self.decode is not None and is_expression(source))
+        return self.context.isolate(function) if runs_application_code else function
+
+    def id_function(self) -> KeyFunction | None:
+        """Return the function that finds a message's `id_from` key, or None without that setting."""
+        if self.id_from is None:
+            return None
+        function = key_function("id_from", self.id_from, self.decode)
+        if self._keys_share_bodies:
+            function = partial(releasing_bodies, function)
+        return self.context.isolate(function) if callable(self.id_from) or self.decode is not None else function
+
+    @property
+    def _keys_share_bodies(self) -> bool:
+        return bool(self.id_from and self.order_by) and (self.decode is not None or is_xpath(self.id_from))
 
 
 def _check_call(setting: str, function: Any, description: str, arguments: tuple[str, ...]) -> None:

@@ -1,0 +1,97 @@
+"""Parses a Java serialization stream with javaobj, within limits on its size and depth."""
+
+from __future__ import annotations
+
+import io
+import logging
+from typing import Any, Final
+
+from javaobj.constants import TypeCode
+from javaobj.v2.api import ObjectTransformer
+from javaobj.v2.core import JavaStreamParser
+
+from jmsclient.decoders.java_values import MAX_VALUES, TOO_DEEP, JavaValues, ValueBudget, has_custom_format, unreadable
+from jmsclient.errors import MessageFormatError
+from jmsclient.message import Message
+from jmsclient.message.limits import MessageLimitError
+from jmsclient.message.typed_bodies import JAVA_STREAM_HEADER
+
+MAX_STREAM_BYTES: Final = 4 << 20
+_PARSER_STEPS_PER_VALUE = 6
+
+if not (_parser_log := logging.getLogger("javaobj.parser")).level:
+    _parser_log.setLevel(logging.INFO)  # its debug lines contain values from the body
+
+
+def java_object(message: Message) -> Any:
+    """Read an `ObjectMessage` as plain Python data, without loading any Java class. Needs the extra `java-objects`.
+
+    Args:
+        message: An OBJECT message, or a BYTES message that holds one serialized object.
+
+    Returns:
+        A dict for a bean or a map, a list for another collection, or a single value.
+
+    Raises:
+        MessageFormatError: The object has an unsupported class or a cycle, is damaged, or exceeds a limit.
+    """
+    data = message.content.body()
+    if not isinstance(data, bytes) or not data.startswith(JAVA_STREAM_HEADER):
+        raise MessageFormatError(f"the body of this {message.kind.name} message is not a serialized Java object")
+    if len(data) > MAX_STREAM_BYTES:
+        raise MessageLimitError(f"the Java object has more than {MAX_STREAM_BYTES >> 20} MiB")
+    budget = ValueBudget(MAX_VALUES * _PARSER_STEPS_PER_VALUE)
+    stream, transformer = _LimitedStream(data, budget), _Transformer(budget)
+    try:
+        (root,) = JavaStreamParser(stream, [transformer]).run()
+        return JavaValues().convert(root)
+    except MessageFormatError:
+        raise
+    except RecursionError:
+        raise MessageLimitError(TOO_DEEP) from None
+    except UnicodeError:
+        raise unreadable(
+            "java.lang.String", "is damaged, or has a character from U+D000 to U+DFFF that javaobj cannot read"
+        ) from None
+    except Exception:  # noqa: BLE001  # javaobj has no error class, and fails in many ways on a damaged stream
+        if transformer.custom_class is not None:
+            raise unreadable(transformer.custom_class, "writes its own format") from None
+        raise MessageFormatError(
+            f"the Java object is damaged, or has an array that contains itself, near byte {stream.tell()}"
+        ) from None
+
+
+class _LimitedStream(io.BytesIO):
+    """Counts the parser's reads, and refuses a short read, which javaobj would accept as a shorter string."""
+
+    def __init__(self, data: bytes, budget: ValueBudget) -> None:
+        super().__init__(data)
+        self._budget = budget
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        self._budget.spend(1)
+        if len(data := super().read(size)) != size:
+            raise EOFError
+        return data
+
+
+class _Transformer(ObjectTransformer):  # type: ignore[misc]  # javaobj has no annotations
+    """Replaces javaobj's default conversions, so that every object keeps its raw fields."""
+
+    def __init__(self, budget: ValueBudget) -> None:
+        self._budget = budget
+        self.custom_class: str | None = None
+        """The latest class with a format of its own, which may be the reason if the parser fails."""
+
+    def create_instance(self, description: Any) -> None:
+        if description.name is None:
+            raise unreadable("java.lang.reflect.Proxy")
+        while description is not None:
+            self._budget.spend(1)
+            if has_custom_format(description):
+                self.custom_class = description.name
+            description = description.super_class
+
+    def load_array(self, reader: Any, type_code: int, size: int) -> list[bytes] | None:
+        """Read a byte array in one piece."""
+        return [reader.file_descriptor.read(size)] if type_code == TypeCode.TYPE_BYTE else None
