@@ -78,6 +78,10 @@ class Content(ABC):
         """Return the message's original bytes, or None if the backend has none. They preserve a message that cannot be decoded."""
         return None
 
+    def earlier_reading(self) -> Content | None:
+        """Return the message as earlier releases decoded it, if that may differ. A history may know it by that reading's key."""
+        return None
+
     def wire_details(self) -> WireDetails | None:
         """Return the full content type, the content encoding and the annotations, if there are any. Never raises."""
         return None

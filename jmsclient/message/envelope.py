@@ -92,6 +92,8 @@ def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
     twice.
     """
     fields: dict[str, Any] = {"content_type": wire.content_type, "content_encoding": wire.content_encoding}
+    if wire.java_values:
+        fields["java_values"] = wire.java_values
     if wire.annotations:
         fields["annotations"] = encode_body(dict(wire.annotations)).decode("utf-8", "surrogatepass")
     if wire.original is not None:
@@ -118,6 +120,7 @@ def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
         original=original,
         body_replaced=fields.get("body_replaced", False),
         forwarded="forwarded" in fields,
+        java_values=fields.get("java_values"),
     )
 
 

@@ -25,6 +25,8 @@ class WireDetails:
     `original` is the whole encoded AMQP message, from which copies are built. `body_replaced` is set if the body in `original` no
     longer applies. `forwarded` is set if an application sends the message on as a new message. That message has its own headers,
     and uses `original` only to encode its values as the first producer did.
+
+    `java_values` is JSON in which the JVM backend records the values whose Java types Python lacks, so that copies keep the types.
     """
 
     content_type: str | None = None
@@ -33,6 +35,7 @@ class WireDetails:
     original: bytes | None = field(default=None, repr=False)
     body_replaced: bool = False
     forwarded: bool = False
+    java_values: str | None = field(default=None, repr=False)
 
     def for_new_message(self, *, is_text: bool) -> WireDetails | None:
         """Return the details to send when an application forwards the message.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from copy import copy
 from typing import Any
 
 from jmsclient.errors import MessageFormatError
@@ -16,6 +17,7 @@ SEGMENT = "JMS_jmsclient_segment"
 """The position of a segment in its message. Copies keep it, so that a requeued segment is still recognised."""
 ESCAPE_PREFIX = "jmsclient_escaped_"
 PACKED = "jmsclient_properties"
+BINARY_ID = re.compile("ID:AMQP_BINARY:((?:[0-9A-F]{2})+)")
 
 
 def pack_properties(properties: dict[str, Any], limit: int) -> dict[str, Any]:
@@ -62,7 +64,20 @@ class OpaqueBody(bytes):
         return bytes, (bytes(self),)
 
 
-class UnreadableContent(PlainContent):
+class RevisedContent(PlainContent):
+    """A message that earlier releases may have read differently. `earlier` holds the attributes as they read them."""
+
+    __slots__ = ("earlier",)
+    earlier: dict[str, Any]
+
+    def earlier_reading(self) -> PlainContent:
+        content = copy(self)
+        for name, value in self.earlier.items():
+            setattr(content, name, value)
+        return content
+
+
+class UnreadableContent(RevisedContent):
     """A message whose body the client could not read."""
 
     __slots__ = ("reason",)

@@ -3,33 +3,37 @@
 from __future__ import annotations
 
 import time
-from base64 import b64decode
 from collections.abc import Callable
+from dataclasses import replace
 from json import JSONDecoder
 from typing import Any
 
 import jpype
+from cachetools import LRUCache
 
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError
 from jmsclient.message import DEFAULT_PRIORITY, MessageKind, PlainContent
-from jmsclient.message.conversion import Byte, Float, Int, Short
+from jmsclient.message.conversion import correlation_text
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.json_text import json_type
 from jmsclient.message.wire import WireDetails
 from jmsclient.transport.addresses import usable_reply_address
 from jmsclient_jvm.codec.content import (
+    BINARY_ID,
     CONTENT_ENCODING,
     CONTENT_TYPE,
     PACKED,
     SEGMENT,
     SERIALIZED_OBJECT,
     OpaqueBody,
+    RevisedContent,
     SegmentContent,
     UnreadableContent,
     unescape_name,
     unpack_properties,
 )
-from jmsclient_jvm.codec.destinations import from_java
+from jmsclient_jvm.codec.destinations import from_java, is_pattern
+from jmsclient_jvm.codec.values import json_text, python_property, python_value
 from jmsclient_jvm.context import JvmContext
 
 Received = tuple[PlainContent, int]
@@ -37,14 +41,6 @@ Received = tuple[PlainContent, int]
 
 NON_PERSISTENT = 1
 _KINDS = {kind.value: kind for kind in MessageKind}
-_TYPES: dict[str, Callable[[str], Any]] = {
-    "Byte": lambda text: Byte(int(text)),
-    "Short": lambda text: Short(int(text)),
-    "Integer": lambda text: Int(int(text)),
-    "Float": lambda text: Float(float(text)),
-    "Double": float,
-    "bytes": b64decode,
-}
 _SEGMENT_ERROR = (
     "it is one segment of a longer message ({}), and the Java client cannot join segments; "
     "have the sender send whole messages, or add mdReadEnabled=true to the destination to receive the segments"
@@ -66,6 +62,8 @@ class MessageDecoder:
         self._finds_segments = segment_properties is not None
         hidden = (*profile.internal_properties, *(segment_properties or ()))
         self.reader = reader_class(context.api.Message.class_, hidden, profile.short_waits_keep_order)
+        self.reader.readsDestination = is_pattern(address, source)
+        self._addresses: LRUCache[str, str] = LRUCache(maxsize=10_000)
         self._can_wait = profile.can_wait and context.settings.timed_receive
         self._shortest_wait = 1 if profile.short_waits_keep_order else context.poll_milliseconds
         self.failure: Exception | None = None
@@ -126,16 +124,21 @@ class MessageDecoder:
 
     def _decode(self, index: int, fields: list[Any], raw: bytes) -> Received:
         (
-            message_id, mode, priority, timestamp, expiration, delivery_time, correlation_id, message_type,
+            message_id, mode, priority, timestamp, expiration, delivery_time, message_type, correlation_id, sent_to,
             count, has_reply_to, properties, kind, body, error, _,
         ) = fields  # fmt: skip
         if body is None and kind == "text":
             body = self._context.profile.null_text
         content_class = PlainContent
+        unusual_properties: dict[str, Any] = {}
+        unusual_values: dict[str, Any] = {}
         if self._finds_segments and (position := self._context.profile.segment_position(properties)):
             properties[SEGMENT] = position
         if properties:
-            properties = {unescape_name(name): _property(value) for name, value in properties.items()}
+            properties = {
+                unescape_name(name): python_property(value, unusual_properties, name) if type(value) is list else value
+                for name, value in properties.items()
+            }
             if PACKED in properties:
                 properties = unpack_properties(properties)
             if stable_id := self._context.profile.stable_id(properties):
@@ -145,17 +148,22 @@ class MessageDecoder:
             if self._finds_segments and SEGMENT in properties:
                 content_class, error = SegmentContent, _SEGMENT_ERROR.format(properties[SEGMENT])
                 kind, raw = "message", body.encode(errors="replace") if isinstance(body, str) else raw
-        content = (UnreadableContent if error and content_class is PlainContent else content_class)(
+        if kind != "text":
+            body = self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw, unusual_values)
+        has_binary_id = correlation_id and (type(correlation_id) is list or "AMQP_BINARY" in correlation_id)
+        if (error or sent_to or unusual_values or unusual_properties or has_binary_id) and content_class is PlainContent:
+            content_class = UnreadableContent if error else RevisedContent
+        content = content_class(
             kind=_KINDS[kind],
-            body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),
+            body=body,
             message_id=message_id,
-            destination=self._address,
+            destination=self._sent_to(index, sent_to) if sent_to else self._address,
             persistent=mode != NON_PERSISTENT,
             priority=DEFAULT_PRIORITY if priority is None else priority,
             timestamp=timestamp / 1000 if timestamp else None,
             expiration=expiration / 1000 if expiration else None,
             delivery_time=delivery_time / 1000 if delivery_time and delivery_time > (timestamp or 0) else None,
-            correlation_id=correlation_id,
+            correlation_id=correlation_text(python_value(correlation_id)) if has_binary_id else correlation_id,
             reply_to=self._reply_to(index) if has_reply_to else None,
             type=message_type,
             wire=_pop_wire_details(properties) if properties else None,
@@ -166,6 +174,11 @@ class MessageDecoder:
                 content.content_type = json_type(content_type)
             elif kind == "bytes" and content_type == SERIALIZED_OBJECT:
                 content.kind = MessageKind.OBJECT
+        if content_class is not PlainContent and isinstance(content, RevisedContent):
+            text_id = correlation_id if type(correlation_id) is str else None
+            content.earlier = {"destination": self._address, "correlation_id": text_id}
+            if unusual_values or unusual_properties or (text_id and BINARY_ID.fullmatch(text_id)):
+                _keep_java_values(content, unusual_values, unusual_properties, text_id)
         if error and isinstance(content, UnreadableContent):
             # A large body is streamed while it is read, so the error may be caused by a lost connection.
             if not content.is_incomplete and not self._context.is_alive():
@@ -177,6 +190,16 @@ class MessageDecoder:
         body = OpaqueBody(raw)
         body.message, body.vendor = self.reader.messages[index], self._context.vendor
         return body
+
+    def _sent_to(self, index: int, java_text: str) -> str:
+        """Return the address of a message's JMSDestination. It is cached under `java_text`, to save calls to Java."""
+        if (address := self._addresses.get(java_text)) is None:
+            try:
+                address = from_java(self._context, self.reader.messages[index].getJMSDestination()).address
+            except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):
+                address = self._address
+            self._addresses[java_text] = address
+        return address
 
     def _reply_to(self, index: int) -> str | None:
         try:
@@ -191,19 +214,21 @@ def _pop_wire_details(properties: dict[str, Any]) -> WireDetails | None:
     return WireDetails(content_type=content_type or None, content_encoding=encoding or None) if content_type or encoding else None
 
 
-def _body(kind: str, body: Any, raw: bytes) -> Any:
+def _body(kind: str, body: Any, raw: bytes, unusual: dict[str, Any]) -> Any:
     if kind == "map":
-        return {name: _value(value) for name, value in body.items()}
+        return {name: python_value(value, unusual, name) for name, value in body.items()}
     if kind == "stream":
-        return [_value(value) for value in body]
+        return [python_value(value, unusual, index) for index, value in enumerate(body)]
     return raw if kind == "bytes" else None
 
 
-def _value(value: Any) -> Any:
-    return _TYPES.get(value[0], str)(value[1]) if type(value) is list else value
-
-
-def _property(encoded: Any) -> Any:
-    """Decode a property. Some providers add byte arrays, which JMS does not allow; they become hexadecimal text."""
-    value = _value(encoded)
-    return value.hex() if type(value) is bytes else value
+def _keep_java_values(content: RevisedContent, values: dict[str, Any], properties: dict[str, Any], text_id: str | None) -> None:
+    """Record the tagged values for copies of the message, and move their toString() texts to its earlier reading."""
+    for attribute, unusual in (("_body", values), ("_properties", properties)):
+        if unusual and (current := getattr(content, attribute)):
+            earlier = content.earlier[attribute] = current.copy()
+            for key, tagged in unusual.items():
+                if len(tagged) > 2:
+                    earlier[int(key) if type(earlier) is list else key] = tagged.pop()
+    java_values = json_text({"body": values, "properties": properties, "text_id": text_id})
+    content.wire = replace(content.wire or WireDetails(), java_values=java_values)

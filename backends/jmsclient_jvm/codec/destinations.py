@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote
 
+import jpype
 from cachetools import LRUCache
 
 from jmsclient.destination import Destination, Topic, display_name
@@ -31,6 +34,18 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
             f"{display_name(destination)} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
         )
     return java_destination
+
+
+def is_pattern(address: str, source: Any) -> bool:
+    """Return whether a consumer's destination may stand for several. For a JNDI name, only the Java `source` shows that."""
+    return not set("*#>+,").isdisjoint(unquote(address) + _java_name(source))
+
+
+def _java_name(destination: Any) -> str:
+    for getter in ("getTopicName", "getQueueName"):
+        with suppress(jpype.JException, AttributeError):
+            return str(getattr(destination, getter)()).partition("?")[0]
+    return ""
 
 
 def from_java(context: JvmContext, destination: Any) -> Destination:

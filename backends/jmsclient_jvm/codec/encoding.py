@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import re
-from array import array
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import jpype
@@ -12,15 +14,23 @@ import jpype
 from jmsclient.destination import parse_destination
 from jmsclient.errors import MessageFormatError
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.message.conversion import Byte, Float, Int, Short
+from jmsclient.message.conversion import Int
 from jmsclient.message.copies import ORIGINAL_ID
-from jmsclient_jvm.codec.content import CONTENT_ENCODING, CONTENT_TYPE, SERIALIZED_OBJECT, OpaqueBody, escape_name, pack_properties
+from jmsclient_jvm.codec.content import (
+    BINARY_ID,
+    CONTENT_ENCODING,
+    CONTENT_TYPE,
+    SERIALIZED_OBJECT,
+    OpaqueBody,
+    escape_name,
+    pack_properties,
+)
 from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.codec.values import java_string, java_value, json_text, python_property, python_value, restored_value, warn_once
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.errors import describe
 from jmsclient_jvm.profiles.base import Profile
 
-_SURROGATE = re.compile("[\ud800-\udfff]")
 _OWN_PREFIX = "JMS_jmsclient_"
 _LITERAL_OR_OWN_NAME = re.compile(rf"'[^']*'|(?<![\w$])({_OWN_PREFIX}[\w$]*)")
 
@@ -28,6 +38,7 @@ _LITERAL_OR_OWN_NAME = re.compile(rf"'[^']*'|(?<![\w$])({_OWN_PREFIX}[\w$]*)")
 def encode_message(context: JvmContext, session: Any, content: PlainContent) -> Any:
     """Return the Java message for `content`. Raises MessageFormatError or a Java exception."""
     body, content_type = content.body(), None
+    originals = json.loads(content.wire.java_values) if content.wire and content.wire.java_values else {}
     # Reuse the Java message only with the same vendor, because another vendor's client would deserialize the body.
     if isinstance(body, OpaqueBody) and body.vendor == context.vendor:
         message = body.message
@@ -35,17 +46,17 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
     elif isinstance(body, OpaqueBody) and not body:
         raise MessageFormatError(f"message {content.message_id} is unreadable, so it can be sent only to its own provider")
     else:
-        message = _create_message(session, content.kind, body)
+        message = _create_message(session, content.kind, body, originals.get("body", {}))
         if content.kind is MessageKind.OBJECT:
             content_type = SERIALIZED_OBJECT
     is_copy = ORIGINAL_ID in content.properties()
     for name, value in outgoing_properties(context, content, content_type).items():
         if name.startswith(context.profile.own_properties):
             _set_vendor_property(context.profile, message, name, value, is_copy=is_copy)
-        else:
+        elif not (originals and _restore_property(session, message, name, value, originals["properties"].get(name))):
             _set_property(message, name, value)
     if content.correlation_id is not None:
-        message.setJMSCorrelationID(java_string(content.correlation_id))
+        _set_correlation_id(message, content.correlation_id, is_text=content.correlation_id == originals.get("text_id"))
     if content.type is not None:
         message.setJMSType(java_string(content.type))
     if content.reply_to is not None:
@@ -80,7 +91,7 @@ def encode_selector(session: Any, selector: str | None) -> str | None:
     return selector
 
 
-def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
+def _create_message(session: Any, kind: MessageKind, body: Any, originals: dict[str, Any]) -> Any:
     if kind is MessageKind.TEXT:
         return session.createTextMessage(java_value(body))
     if kind is MessageKind.MESSAGE:
@@ -88,17 +99,50 @@ def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
     if kind is MessageKind.MAP:
         message = session.createMapMessage()
         for name, value in (body or {}).items():
-            (message.setString if value is None else message.setObject)(
-                java_string(name), java_value(value)
-            )  # OpenMQ refuses null objects
+            setter = message.setString if value is None else message.setObject  # OpenMQ refuses null objects
+            _write_value(session, partial(setter, java_string(name)), value, originals.get(name))
     elif kind is MessageKind.STREAM:
         message = session.createStreamMessage()
-        for value in body or ():
-            (message.writeString if value is None else message.writeObject)(java_value(value))
+        for index, value in enumerate(body or ()):
+            _write_value(session, message.writeString if value is None else message.writeObject, value, originals.get(str(index)))
     else:  # OBJECT is also sent as bytes, because JMS can build an ObjectMessage only from a deserialized object.
         message = session.createBytesMessage()
         message.writeBytes(bytes(body or b""))
     return message
+
+
+def _write_value(session: Any, write: Callable[[Any], None], value: Any, original: Any) -> None:
+    """Write a value of a map or stream. If it is unchanged since it was read from the tagged `original`, keep that Java type."""
+    is_unchanged = original is not None and repr(python_value(original)) == repr(value)  # `==` ignores types and fails on NaN
+    try:
+        write(restored_value(original, session) if is_unchanged else java_value(value))
+    except jpype.JException as refusal:
+        is_nested = isinstance(value, dict | list)
+        if original is not None:  # some clients read types that they cannot write
+            write(java_value(json_text(value) if is_nested else value))
+            warn_once(f"the Java client cannot send a {original[0]} in a map or stream, so copies have its JSON form instead")
+        elif is_nested:
+            raise MessageFormatError(f"the provider refuses a nested {type(value).__name__}; send the body as JSON") from refusal
+        else:
+            raise
+
+
+def _restore_property(session: Any, message: Any, name: str, value: Any, original: Any) -> bool:
+    """Set a property in its `original` Java type. Return False if its value has changed or the provider refuses that type."""
+    if original is not None and python_property(original, {}, name) == value:
+        with suppress(jpype.JException, UnicodeError):
+            message.setObjectProperty(name, restored_value(original, session))
+            return True
+    return False
+
+
+def _set_correlation_id(message: Any, text: str, *, is_text: bool) -> None:
+    if not is_text and (binary := BINARY_ID.fullmatch(text)):
+        with suppress(jpype.JException):
+            message.setJMSCorrelationIDAsBytes(bytes.fromhex(binary[1]))
+            if message.getJMSCorrelationID() is None:  # otherwise the client has turned the bytes into text, possibly with loss
+                return
+    message.setJMSCorrelationID(java_string(text))
 
 
 def _set_property(message: Any, name: str, value: Any) -> None:
@@ -124,34 +168,3 @@ def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, 
             reason = describe(error) if isinstance(error, jpype.JException) else error
             raise MessageFormatError(f"the provider refuses property {name!r}: {reason}; correct its name or value") from None
         message.setObjectProperty(escape_name(name), java_value(value))
-
-
-def java_string(text: str) -> Any:
-    """Return a string in a form that can be passed to Java. JPype itself cannot convert unpaired surrogates."""
-    if text.isascii() or not _SURROGATE.search(text):
-        return text
-    units = array("H", text.encode("utf-16", "surrogatepass"))[1:]  # skip the byte order mark
-    return jpype.JString(jpype.JInt[:](list(units)), 0, len(units))
-
-
-_CONVERTERS: tuple[tuple[type, Callable[[Any], Any]], ...] = (
-    (str, java_string),
-    (bool, jpype.JBoolean),
-    (Byte, jpype.JByte),
-    (Short, jpype.JShort),
-    (Int, jpype.JInt),
-    (int, jpype.JLong),
-    (Float, jpype.JFloat),
-    (float, jpype.JDouble),
-)
-
-
-def java_value(value: Any) -> Any:
-    for kind, convert in _CONVERTERS:
-        if isinstance(value, kind):
-            return convert(value)
-    if isinstance(value, bytes):
-        return jpype.JByte[:](value)
-    if value is not None:
-        raise MessageFormatError(f"a JMS message cannot hold a nested {type(value).__name__}; send the body as JSON")
-    return None

@@ -11,9 +11,10 @@ import jpype
 
 from jmsclient.destination import parse_destination
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient_jvm.codec.content import OpaqueBody, escape_name
+from jmsclient_jvm.codec.content import BINARY_ID, OpaqueBody, escape_name
 from jmsclient_jvm.codec.destinations import to_java
-from jmsclient_jvm.codec.encoding import java_string, java_value, outgoing_properties, property_value
+from jmsclient_jvm.codec.encoding import outgoing_properties, property_value
+from jmsclient_jvm.codec.values import java_string, java_value
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.base import Profile
 
@@ -46,6 +47,8 @@ class MessageWriter:
     def can_send(self, content: PlainContent) -> bool:
         """Return whether `send` can take this message."""
         if not self._is_usable or content.delivery_time or content.kind not in (MessageKind.TEXT, MessageKind.BYTES):
+            return False
+        if (content.wire and content.wire.java_values) or (content.correlation_id and BINARY_ID.fullmatch(content.correlation_id)):
             return False
         own_properties = self._context.profile.own_properties
         has_plain_names = all(name.isascii() and not name.startswith(own_properties) for name in content.properties())

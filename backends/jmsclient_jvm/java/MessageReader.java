@@ -1,7 +1,9 @@
 package jmsclient;
 
+import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.io.InputStream;
 import java.io.ObjectOutputStream;
 import java.lang.reflect.Field;
 import java.lang.reflect.InvocationTargetException;
@@ -11,7 +13,6 @@ import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.Base64;
 import java.util.Collections;
 import java.util.Enumeration;
 import java.util.HashMap;
@@ -19,7 +20,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.StringJoiner;
 import java.util.function.BooleanSupplier;
-import java.util.function.Predicate;
+import java.util.zip.InflaterInputStream;
 
 /**
  * Receives and reads whole messages in one call from Python, because every call releases the GIL and has to win it back.
@@ -30,13 +31,14 @@ import java.util.function.Predicate;
 public final class MessageReader {
     private static final String[] HEADERS = {
         "getJMSMessageID", "getJMSDeliveryMode", "getJMSPriority", "getJMSTimestamp", "getJMSExpiration", "getJMSDeliveryTime",
-        "getJMSCorrelationID", "getJMSType",
+        "getJMSType",
     };
     private static final String DELIVERY_COUNT = "JMSXDeliveryCount";
-    private static final byte[] EMPTY = {};
+    private static final String BINARY_ID_GETTER = "getJMSCorrelationIDAsBytes";
+    private static final byte[] EMPTY = {}, UNSET_MQ_ID = new byte[24];
     private static final byte[] SERIALIZATION_MAGIC = {(byte) 0xAC, (byte) 0xED, 0, 5};
     private static final Object NON_PERSISTENT = 1;
-    private static final int MAX_BATCH_BYTES = 1 << 20;
+    private static final int MAX_BATCH_BYTES = 1 << 20, MAX_INFLATED_BYTES = 64 << 20;
     private static final long MAX_BATCH_NANOSECONDS = 20_000_000, MAX_GROUP_NANOSECONDS = 500_000_000;
     /** The longest wait for the next message of a batch, and of a group, which should not end because the broker is far away. */
     private static final long BATCH_GAP_MILLISECONDS = 1, GROUP_GAP_MILLISECONDS = 10;
@@ -47,10 +49,13 @@ public final class MessageReader {
     public Object message;
     /** The exception that ended the last batch early, or null. */
     public Exception failure;
+    /** Whether to report each message's JMSDestination, as text that serves only to tell destinations apart. */
+    public boolean readsDestination;
 
     private final Map<String, Method> methods = new HashMap<>();
     private final Class<?> text, bytes, map, stream, object, endOfStream;
     private final Method receive, receiveNoWait;
+    private final ValueEncoder values;
     private final String[] hidden;
     private final boolean mayWaitInBatch;
     private final Map<Class<?>, Method> acknowledgers = new HashMap<>();
@@ -70,6 +75,7 @@ public final class MessageReader {
         text = sibling(api, "TextMessage");
         bytes = sibling(api, "BytesMessage");
         map = sibling(api, "MapMessage");
+        values = new ValueEncoder(map);
         stream = sibling(api, "StreamMessage");
         object = sibling(api, "ObjectMessage");
         endOfStream = sibling(api, "MessageEOFException");
@@ -167,11 +173,12 @@ public final class MessageReader {
         messages.add(message = received);
         raw = EMPTY;
         for (String header : HEADERS) json.append(plain(optional(header))).append(',');
+        json.append(correlationId()).append(',').append(plain(readsDestination ? optional("getJMSDestination") : null)).append(',');
         deliveryCount = optional("getIntProperty", DELIVERY_COUNT);
         json.append(plain(deliveryCount)).append(',').append(optional("getJMSReplyTo") != null);
         String properties = "{}", body = "\"message\",null", error = null;
         try {
-            properties = entries("getPropertyNames", "getObjectProperty", this::isHidden);
+            properties = entries("getPropertyNames", "getObjectProperty", true);
             body = body();
         } catch (Exception unreadable) {
             error = unreadable.toString();
@@ -193,6 +200,19 @@ public final class MessageReader {
         return result.array();
     }
 
+    /** Encodes the correlation id as text, or as bytes if the client has no text for it. */
+    private String correlationId() {
+        Object id = optional("getJMSCorrelationID");
+        if (id != null || !methods.containsKey(BINARY_ID_GETTER)) return plain(id);
+        try {
+            byte[] data = (byte[]) call(BINARY_ID_GETTER);
+            if (data != null && data.length > 0 && !Arrays.equals(data, UNSET_MQ_ID)) return values.property(data);
+        } catch (Exception | AbstractMethodError unsupported) {
+            methods.remove(BINARY_ID_GETTER);  // JMS makes it optional, and an exception per message would be slow
+        }
+        return "null";
+    }
+
     private boolean isHidden(String property) {
         for (String prefix : hidden) {
             if (property.startsWith(prefix)) return true;
@@ -202,7 +222,7 @@ public final class MessageReader {
 
     private String body() throws Exception {
         if (text.isInstance(message)) return "\"text\"," + plain(call("getText"));
-        if (map.isInstance(message)) return "\"map\"," + entries("getMapNames", "getObject", name -> false);
+        if (map.isInstance(message)) return "\"map\"," + entries("getMapNames", "getObject", false);
         if (stream.isInstance(message)) return "\"stream\"," + elements();
         if (bytes.isInstance(message)) {
             raw = new byte[Math.toIntExact((Long) call("getBodyLength"))];
@@ -211,16 +231,19 @@ public final class MessageReader {
         }
         if (object.isInstance(message)) {
             raw = serializedObject(message, 3);
+            if (raw == null) raw = inflatedObject();
             if (raw == null) throw new IOException("the ObjectMessage is empty, or its client does not expose the serialized body");
             return "\"object\",null";
         }
         return "\"message\",null";
     }
 
-    private String entries(String lister, String getter, Predicate<String> isSkipped) throws Exception {
+    private String entries(String lister, String getter, boolean areProperties) throws Exception {
         StringJoiner json = new StringJoiner(",", "{", "}");
         for (Object name : Collections.list((Enumeration<?>) call(lister))) {
-            if (!isSkipped.test(name.toString())) json.add(plain(name) + ":" + typed(call(getter, name)));
+            if (areProperties && isHidden(name.toString())) continue;
+            Object value = call(getter, name);
+            json.add(plain(name) + ":" + (areProperties ? values.property(value) : values.encode(value, 0)));
         }
         return json.toString();
     }
@@ -228,7 +251,7 @@ public final class MessageReader {
     private String elements() throws Exception {
         StringJoiner json = new StringJoiner(",", "[", "]");
         try {
-            while (true) json.add(typed(call("readObject")));
+            while (true) json.add(values.encode(call("readObject"), 0));
         } catch (Exception thrown) {
             if (!endOfStream.isInstance(thrown)) throw thrown;
         }
@@ -258,6 +281,28 @@ public final class MessageReader {
         return null;
     }
 
+    /** Returns the bytes of an ObjectMessage that ActiveMQ Classic has compressed, or null for any other message. */
+    private byte[] inflatedObject() throws Exception {
+        InputStream compressed;
+        try {
+            Object content = Boolean.TRUE.equals(get(message, "isCompressed")) ? get(message, "getContent") : null;
+            if (content == null) return null;
+            byte[] data = (byte[]) get(content, "getData");
+            compressed = new ByteArrayInputStream(data, (Integer) get(content, "getOffset"), (Integer) get(content, "getLength"));
+        } catch (ReflectiveOperationException otherProvider) {
+            return null;
+        }
+        try (InputStream in = new InflaterInputStream(compressed)) {
+            byte[] inflated = in.readNBytes(MAX_INFLATED_BYTES);
+            if (in.read() < 0) return inflated;
+        }
+        throw new IOException("the compressed ObjectMessage expands to more than " + MAX_INFLATED_BYTES + " bytes; send it uncompressed");
+    }
+
+    private static Object get(Object target, String getter) throws Exception {
+        return invoke(target.getClass().getMethod(getter), target);
+    }
+
     /** Returns the provider's own serialized form of an unreadable message, if it has one. */
     private byte[] serializedMessage() {
         ByteArrayOutputStream buffer = new ByteArrayOutputStream();
@@ -267,15 +312,6 @@ public final class MessageReader {
             return EMPTY;
         }
         return buffer.toByteArray();
-    }
-
-    /** Encodes a value, as [type, text] if JSON would lose its type. */
-    private static String typed(Object value) {
-        if (value instanceof byte[]) return "[\"bytes\",\"" + Base64.getEncoder().encodeToString((byte[]) value) + "\"]";
-        if (value instanceof Number && !(value instanceof Long)) {
-            return "[\"" + value.getClass().getSimpleName() + "\",\"" + value + "\"]";
-        }
-        return plain(value);
     }
 
     static String plain(Object value) {

@@ -17,7 +17,7 @@ from jmsclient.errors import HistoryDataError, IllegalStateError, MessageFormatE
 from jmsclient.events import emit
 from jmsclient.history.contract import ParkedMessage, stored_id
 from jmsclient.history.entries import KNOWN, Command, Reply
-from jmsclient.message import Message
+from jmsclient.message import Content, Message
 from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
@@ -80,6 +80,7 @@ class ClaimBatcher:
         self._groups_hashes = declaration.history is not None and declaration.history.reads_body_hashes
         self._has_identity_function = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._has_identity_function or declaration.order_key is not None
+        self._has_seen_earlier_key = False
         self._runs_in_doubt = declaration.in_doubt == "run"
         self._may_take_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
         """Whether a claim may take over an abandoned run.
@@ -105,7 +106,7 @@ class ClaimBatcher:
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:
-                key = history_id(content) if self._id_from is None else self._business_key(arrival)
+                key = history_id(content) if self._id_from is None else self._business_key(content, delivery_count)
             except MessageFormatError as error:
                 item = WorkItem(arrival, message, None, None, new_token())
                 policy = self._duplicate_policy.failure_policy
@@ -128,6 +129,8 @@ class ClaimBatcher:
                     if self._body_check:  # the default check leaves an unreadable body to the handler, which may not need it
                         self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
                         continue
+            if (earlier := content.earlier_reading()) is not None:
+                self._set_earlier_key(item, earlier)
             if item.source != source or delivery_count != count or has_hash is not hashed or len(group) == MAX_GROUP_SIZE:
                 if group:
                     self._claim_group(group)
@@ -151,14 +154,14 @@ class ClaimBatcher:
         self._policy_runner.begin(item, steps)
         return True
 
-    def _business_key(self, arrival: Arrival) -> tuple[str, str]:
+    def _business_key(self, content: Content, delivery_count: int) -> tuple[str, str]:
         """Return the history id that `id_from` gives a message, and the id source "key". Raises MessageFormatError if there is no
         id.
         """
         assert self._id_from is not None
-        arrival.content.properties()  # raise now if the properties are unreadable, because later steps assume that they can be read
+        content.properties()  # raise now if the properties are unreadable, because later steps assume that they can be read
         try:
-            key = self._id_from(Message.received(arrival.content, arrival.delivery_count))
+            key = self._id_from(Message.received(content, delivery_count))
         except MessageFormatError:
             raise
         except BaseException as error:
@@ -169,6 +172,15 @@ class ClaimBatcher:
         if self._declaration.join is not None:
             key = f"{self._declaration.destination.address} {key}"
         return stored_id(key), "key"
+
+    def _set_earlier_key(self, item: WorkItem, earlier: Content) -> None:
+        """Record the key of the message's `earlier` reading, if that reading has a key and the key differs."""
+        try:
+            key = history_id(earlier) if self._id_from is None else self._business_key(earlier, item.arrival.delivery_count)
+        except MessageFormatError:
+            return
+        if key not in (None, (item.id, item.source)):
+            item.earlier_key, self._has_seen_earlier_key = key, True
 
     def submit_parked(self, arrivals: Iterable[Arrival]) -> None:
         """Claim parked copies that have a decision, under the ids with which they were parked."""
@@ -263,6 +275,7 @@ class ClaimBatcher:
             and reply.entry is None
             and items[0].arrival.delivery_count <= self._max_deliveries
             and not self._log.has_debug_listeners
+            and not (self._has_seen_earlier_key and any(item.earlier_key for item in items))
         ):
             self._leases.begin_all(items, reply)
             self._counters.new += len(items)

@@ -9,16 +9,17 @@ Rules: TR-30 to TR-36, TR-49, TR-55, TR-56, TR-58, TR-70.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from dataclasses import replace
 from sys import maxsize
+from typing import Any
 
 from jmsclient.destination import Destination, Queue
 from jmsclient.errors import (
     TransientError,
     describe_error,
 )
-from jmsclient.history.entries import Entry, Release, Reply, State
+from jmsclient.history.entries import Abandon, Entry, Release, Reply, State
 from jmsclient.history.owner import is_dead
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
@@ -105,6 +106,8 @@ class DuplicatePolicy:
 
         `reply` is None if the message was not claimed, because the trigger has no history or does not check this message.
         """
+        if item.earlier_key is not None and reply is not None and reply.done and (yield from self._adopt_earlier_key(item)):
+            return (yield from self._claim_again(item))
         if self.suspects is not None and reply is not None and self._is_suspect(item, reply.entry):
             self.suspects.append(item.arrival)
         if reply is not None and reply.done:
@@ -138,6 +141,20 @@ class DuplicatePolicy:
             if item.parked is not None and (reply.entry is None or reply.entry.state in (State.COMPLETED, State.JOINED)):
                 return Redeliver(TAKEN_ELSEWHERE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
+
+    def _adopt_earlier_key(self, item: WorkItem) -> Generator[QueryHistory, Any, bool]:
+        """If the history has an entry under the key from an earlier release, undo the claim, adopt that key and return True."""
+        assert item.earlier_key is not None
+        (id_, source), item.earlier_key = item.earlier_key, None
+        key = self._context.commands.key(item)
+        # This command only reads the entry, because the entry cannot have this delivery's token.
+        reply = yield QueryHistory(Abandon(**{**key, "id": id_, "source": source}))
+        if reply.entry is None:
+            return False
+        item.claimed, item.renew_at = False, None
+        yield QueryHistory(Release(**key))
+        item.id, item.source = id_, source
+        return True
 
     def _is_suspect(self, item: WorkItem, entry: Entry | None) -> bool:
         """Return whether a repeated run of the message was abandoned too.

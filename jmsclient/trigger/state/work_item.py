@@ -100,6 +100,8 @@ class WorkItem:
     """Whether the broker refuses the dead letter because of its size or format. A serial trigger then does not wait for the
     message.
     """
+    earlier_key: tuple[str, str] | None = None
+    """The different id and source that earlier releases gave this message, until the history has been searched for them."""
     entry: Entry | None = None
     failed_run: str | None = None
     """For a requeued dead letter, the history token of the run that failed. Empty if the dead letter has no token."""

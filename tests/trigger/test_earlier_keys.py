@@ -1,0 +1,30 @@
+"""A message that an earlier release read differently is still found under the key of that reading."""
+
+import pytest
+
+from jmsclient import Message, Worker, connect
+from jmsclient.message import Content, PlainContent
+from tests.support.waiting import wait_until
+
+
+def without_correlation_id(content):
+    return PlainContent(kind=content.kind, body=content.body())
+
+
+@pytest.mark.parametrize("settings", [{}, {"order_by": "group", "concurrency": 4}], ids=["serial", "keyed"])
+def test_earlier_key_is_honoured_and_new_messages_run_in_order(tmp_path, monkeypatch, settings):
+    url, runs = f"embedded:{tmp_path}", []
+    worker = Worker(url, history="memory:")
+
+    @worker.trigger("orders", id_from=lambda message: message.correlation_id or message.text, **settings)
+    def handle(message: Message) -> None:
+        runs.append(message.correlation_id or message.text)
+
+    monkeypatch.setattr(Content, "earlier_reading", without_correlation_id)
+    sent = [("old", None), ("old", "1"), ("new", "2"), ("plain", None), ("new", "3"), ("new", "2"), ("old", "1"), ("end", None)]
+    with connect(url) as connection:
+        for text, correlation_id in sent:
+            connection.send("orders", text, correlation_id=correlation_id, properties={"group": "a"})
+        with worker:
+            wait_until(lambda: "end" in runs)
+    assert runs == ["old", "2", "plain", "3", "end"]
