@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from jmsclient.cli.output import echo, format_json
+from jmsclient.cli.saved_messages import saved_record
 from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.message.dead_letter import FAILED_AT, ORIGINAL_DESTINATION, PREFIX, TRIGGER
-from jmsclient.operations.browse import TIME_HEADERS, fields_of, unparsed_body, valid_timestamp
+from jmsclient.operations.browse import TIME_HEADERS, unparsed_body, valid_timestamp
 
 if TYPE_CHECKING:
     from jmsclient.message import Message
@@ -35,7 +36,7 @@ format_option = click.option(
 def format_message(message: Message, form: str) -> str:
     """Return the message as one line of text or JSON. Raises MessageFormatError if the body cannot be decoded."""
     if form == "json":
-        return format_json(fields_of(message))
+        return format_json(saved_record(message))
     return printable(_text_of(unparsed_body(message)))
 
 

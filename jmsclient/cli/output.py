@@ -33,6 +33,11 @@ def echo(*lines: str, err: bool = False) -> None:
         click.echo("\n".join(map(printable, lines)), err=err)
 
 
+def warn(text: str) -> None:
+    """Print a warning on stderr."""
+    echo(f"warning: {text}", err=True)
+
+
 def print_json_lines(rows: Iterable[Mapping[str, object]]) -> None:
     """Print one JSON object per line on stdout. An empty list prints nothing."""
     for row in rows:

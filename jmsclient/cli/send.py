@@ -7,12 +7,15 @@ import math
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 
 import click
 
 from jmsclient.cli.connection import checked_url, url_option
-from jmsclient.cli.output import echo
-from jmsclient.cli.send_lines import send_lines
+from jmsclient.cli.output import echo, warn
+from jmsclient.cli.saved_messages import is_saved_record
+from jmsclient.cli.send_lines import BatchSender, send_lines
+from jmsclient.cli.send_saved import send_saved
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
@@ -76,6 +79,7 @@ def read_seconds(context: click.Context, parameter: click.Parameter, text: str |
     help="A property; TYPE is str, int, float or bool.",
 )
 @click.option("--lines", is_flag=True, help="BODY is a file: send each line, or each item of its JSON array, as a message.")
+@click.option("--saved", is_flag=True, help="BODY is a file from browse or receive with --format json: restore its messages.")
 @click.option("--count", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Number of copies to send.")
 @click.option(
     "--kind",
@@ -100,6 +104,7 @@ def send(
     url: str | None,
     properties: dict[str, PropertyValue],
     lines: bool,
+    saved: bool,
     count: int,
     kind: str | None,
     non_persistent: bool,
@@ -116,11 +121,16 @@ def send(
 
     BODY "-" is read from stdin.
     """
-    from jmsclient import MessageProducer, connect
+    from jmsclient import connect
     from jmsclient.destination import parse_destination
 
     target = parse_destination(destination)
     url = checked_url(url, "send", create=True)
+    if saved:
+        _check_saved_options(click.get_current_context())
+        send_saved(body, url, target, reply_to, BATCH_SIZE)
+        return
+    warn_once = cache(warn)
 
     def message(content: Body, message_kind: MessageKind, inferred_type: str | None) -> Message:
         return Message(
@@ -134,30 +144,47 @@ def send(
             content_encoding=content_encoding,
         )
 
+    def parse_line(text: str) -> Message:
+        if is_saved_record(text):
+            warn_once("this file holds saved messages, and --lines sends each record as a body; --saved restores the messages")
+        return message(*_parse_body(text.encode(), kind or "json"))
+
     @contextmanager
-    def open_producer() -> Iterator[MessageProducer]:
+    def open_sender() -> Iterator[BatchSender[Message]]:
         with connect(url) as connection:
-            yield connection.create_session().create_producer(
-                target,
-                persistent=not non_persistent,
-                priority=priority,
-                time_to_live=time_to_live,
-                delivery_delay=delivery_delay,
+            yield (
+                connection.create_session()
+                .create_producer(
+                    target,
+                    persistent=not non_persistent,
+                    priority=priority,
+                    time_to_live=time_to_live,
+                    delivery_delay=delivery_delay,
+                )
+                .send_many
             )
 
     if lines:
         if count != 1:
             raise ConfigurationError("--lines sends each line once; remove --count")
-        send_lines(body, lambda text: message(*_parse_body(text.encode(), kind or "json")), open_producer(), BATCH_SIZE, kind=kind)
+        send_lines(body, parse_line, open_sender(), BATCH_SIZE, kind=kind)
         return
     parsed = read_body(body, kind)
     try:
         message(*parsed)  # validate the message before connecting
     except MessageFormatError as error:
         raise ConfigurationError(str(error)) from error
-    with open_producer() as producer:
+    with open_sender() as send_batch:
         for start in range(0, count, BATCH_SIZE):
-            echo(*producer.send_many(message(*parsed) for _ in range(min(BATCH_SIZE, count - start))))
+            echo(*send_batch([message(*parsed) for _ in range(min(BATCH_SIZE, count - start))]))
+
+
+def _check_saved_options(context: click.Context) -> None:
+    """Raise ConfigurationError for an option that `--saved` would ignore."""
+    for parameter in context.command.params:
+        is_given = context.get_parameter_source(str(parameter.name)) is click.core.ParameterSource.COMMANDLINE
+        if is_given and parameter.name not in ("destination", "body", "url", "saved", "reply_to"):
+            raise ConfigurationError(f"--saved sends each message once, as it was saved; remove {parameter.opts[0]}")
 
 
 def read_body(argument: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:

@@ -1,4 +1,4 @@
-"""`jmsclient send --lines`: sends each line of a file, or each item of a JSON array, as one message."""
+"""`jmsclient send --lines` and `--saved`: sends each line of a file, or each item of a JSON array, as one message."""
 
 from __future__ import annotations
 
@@ -10,46 +10,49 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
-from typing import IO, TYPE_CHECKING
+from typing import IO, TypeVar
 
 from jmsclient.cli.output import echo
 from jmsclient.errors import ConfigurationError, MessageFormatError, SendError
-from jmsclient.message import Message
 from jmsclient.message.text_codec import BOM
 from jmsclient.system.text_files import as_text
 
-if TYPE_CHECKING:
-    from jmsclient.jms.producer import MessageProducer
-
+M = TypeVar("M")
+BatchSender = Callable[[list[M]], Iterable[str]]
+"""A function that sends messages and returns their ids."""
 PROGRESS_INTERVAL = 1.0
 _VALUE_START = re.compile(r"[^\s,]")
 
 
 def send_lines(
     path: str,
-    parse: Callable[[str], Message],
-    producer_context: AbstractContextManager[MessageProducer],
+    parse: Callable[[str], M],
+    sender_context: AbstractContextManager[BatchSender[M]],
     batch_size: int,
     *,
     kind: str | None,
+    option: str = "--lines",
 ) -> None:
     """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting.
 
-    `kind` is the value of `--kind`.
+    `kind` is the value of `--kind`, and `option` names the flag for errors.
     """
     # The input is read twice, so copy it to a temporary file. This also works for a pipe, and keeps memory use constant.
     with tempfile.TemporaryFile("w+", encoding="utf-8") as copy:
-        _copy(path, copy)
-        items = None if kind in ("text", "bytes") else _indented_objects(copy) or _array_items(copy, has_kind=kind is not None)
+        try:
+            _copy(path, copy)
+            items = None if kind in ("text", "bytes") else _indented_objects(copy) or _array_items(copy, has_kind=kind is not None)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{option}: {error}") from error
         unit = "line" if items is None else "item"
 
-        def messages() -> Iterator[tuple[int, Message]]:
+        def messages() -> Iterator[tuple[int, M]]:
             copy.seek(0)
-            return _messages(copy if items is None else items, unit, parse)
+            return _messages(copy if items is None else items, unit, parse, allows_text=option == "--lines")
 
         total = sum(1 for _ in messages())
-        with producer_context as producer:
-            _send(producer, messages(), unit, total, batch_size)
+        with sender_context as send_batch:
+            _send(send_batch, messages(), unit, total, batch_size)
 
 
 def _copy(path: str, target: IO[str]) -> None:
@@ -57,9 +60,9 @@ def _copy(path: str, target: IO[str]) -> None:
         with sys.stdin.buffer if path == "-" else open(path, "rb") as file, as_text(file) as text:
             target.writelines(text)
     except OSError as error:
-        raise ConfigurationError(f"--lines: cannot read the file {path!r}: {error.strerror}") from None
+        raise ConfigurationError(f"cannot read the file {path!r}: {error.strerror}") from None
     except UnicodeError:
-        raise ConfigurationError(f"--lines: {path!r} is neither UTF-8 nor UTF-16; save it as UTF-8") from None
+        raise ConfigurationError(f"{path!r} is neither UTF-8 nor UTF-16; save it as UTF-8") from None
 
 
 def _indented_objects(file: IO[str]) -> list[str] | None:
@@ -71,7 +74,7 @@ def _indented_objects(file: IO[str]) -> list[str] | None:
     try:
         return _split_values(file.read().removeprefix(BOM))
     except (ValueError, RecursionError) as error:
-        raise ConfigurationError(f"--lines: the file is not valid JSON ({error}). Nothing was sent") from error
+        raise ConfigurationError(f"the file is not valid JSON ({error}). Nothing was sent") from error
 
 
 def _non_blank_lines(file: IO[str]) -> Iterator[str]:
@@ -105,7 +108,7 @@ def _split_array(text: str) -> list[str]:
     try:
         json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise ConfigurationError(f"--lines: the file is neither JSON Lines nor a JSON array ({error}). Nothing was sent") from error
+        raise ConfigurationError(f"the file is neither JSON Lines nor a JSON array ({error}). Nothing was sent") from error
     return _split_values(text.strip()[1:-1])
 
 
@@ -118,7 +121,7 @@ def _split_values(text: str) -> list[str]:
     return items
 
 
-def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], Message]) -> Iterator[tuple[int, Message]]:
+def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], M], *, allows_text: bool) -> Iterator[tuple[int, M]]:
     for number, line in enumerate(texts, 1):
         # Any line may start with a byte order mark if several files were concatenated.
         text = line.removeprefix(BOM).removesuffix("\n")
@@ -126,16 +129,16 @@ def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], Message]) 
             try:
                 yield number, parse(text)
             except (ConfigurationError, MessageFormatError) as error:
-                is_plain_text = unit == "line" and text.lstrip()[0] not in '{["'
+                is_plain_text = allows_text and unit == "line" and text.lstrip()[0] not in '{["'
                 advice = "; for lines of plain text, use --kind text" if is_plain_text else ""
                 raise ConfigurationError(f"{unit} {number}: {error}. Nothing was sent{advice}") from error
 
 
-def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], unit: str, total: int, batch_size: int) -> None:
+def _send(send_batch: BatchSender[M], messages: Iterator[tuple[int, M]], unit: str, total: int, batch_size: int) -> None:
     sent, reported_at = 0, time.monotonic()
     while messages_by_line := dict(islice(messages, batch_size)):
         try:
-            echo(*producer.send_many(messages_by_line.values()))
+            echo(*send_batch(list(messages_by_line.values())))
         except BaseException as error:
             if isinstance(error, SendError):
                 echo(*error.confirmed)

@@ -1,0 +1,60 @@
+"""`jmsclient send --saved`: restores saved messages as copies, which keep their identity like requeued dead letters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
+from functools import cache, partial
+
+from jmsclient.cli.output import warn
+from jmsclient.cli.saved_messages import read_record
+from jmsclient.cli.send_lines import BatchSender, send_lines
+from jmsclient.destination import Destination, parse_destination
+from jmsclient.jms.connection import core_of
+from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
+from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.jms.settings.destinations import DestinationSettings
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.copies import faithful_copy, keep_identity
+from jmsclient.transport.origin import unproven_properties
+
+
+def send_saved(path: str, url: str, destination: Destination, reply_to: str | None, batch_size: int) -> None:
+    """Validate the whole file, then send it in order. `reply_to`, if given, replaces each message's own."""
+    resolve, warn_once, ids = DestinationSettings.read().resolve, cache(warn), MessageIds()
+    target, reply_route = resolve(destination), None if reply_to is None else resolve(parse_destination(reply_to)).route
+
+    def parse(text: str) -> PlainContent:
+        saved = read_record(text, warn_once)
+        copy = faithful_copy(saved, target.address, ids.next, dict.fromkeys(unproven_properties(saved)))
+        copy.persistent = SendOptions(target, persistent=copy.persistent).persistent
+        if reply_route is not None:
+            copy.reply_to = reply_route
+            # An AMQP copy would otherwise repeat the headers of its original.
+            copy.wire = copy.wire and copy.wire.for_new_message(is_text=copy.kind is MessageKind.TEXT)
+        elif copy.reply_to is not None:
+            warn_once("replies go to each message's saved reply_to; --reply-to names another destination")
+        return copy
+
+    send_lines(path, parse, _open_sender(url, target, warn_once), batch_size, kind=None, option="--saved")
+
+
+@contextmanager
+def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]) -> Iterator[BatchSender[PlainContent]]:
+    from jmsclient import connect
+
+    with connect(url) as connection:
+        core = core_of(connection)
+        connection.capabilities.check_destination(target)
+        session = core.transport.open_session(transacted=False, deadline=core.clock.deadline(core.request_timeout))
+        with closing(SenderCache(session, core.clock)) as senders:
+
+            def send(copies: list[PlainContent]) -> Iterable[str]:
+                for copy in copies if connection.capabilities.assigns_message_ids else ():
+                    keep_identity(copy)
+                    if copy.kind is MessageKind.OBJECT:
+                        warn_once("a Java client sends each saved ObjectMessage as a BytesMessage with the serialised object")
+                core.background.call_shielded(partial(senders.send, target, copies))
+                return [str(copy.message_id) for copy in copies]
+
+            yield send
