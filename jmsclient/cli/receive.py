@@ -1,7 +1,9 @@
 """`jmsclient receive DESTINATION`: consumes messages and prints them (IF-7, IF-18, IF-39).
 
 A message is acknowledged only after its line is written, so no message is lost if the command is interrupted or killed, or its pipe
-is closed. A printed message is redelivered only if the command is killed before it acknowledges the message.
+is closed. Printed messages are acknowledged in batches, so the last batch is redelivered if the command is killed.
+
+With a Java client, a queue's messages share one session, because a broker requeues the messages of several sessions in any order.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ import click
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.interrupts import DeferredInterrupts
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
+from jmsclient.cli.output import warn
 from jmsclient.cli.send import read_seconds
-from jmsclient.destination import display_name
+from jmsclient.destination import Queue, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT
@@ -27,12 +30,15 @@ if TYPE_CHECKING:
     from jmsclient.destination import Destination
     from jmsclient.jms.connection import Connection
     from jmsclient.jms.consumer import MessageConsumer
+    from jmsclient.jms.session import Session
     from jmsclient.message import Message
 
 PREFETCH = 10
 """The maximum number of prefetched messages. It is small, so that this slow command withholds few messages from other consumers."""
 ACK_BATCH_SIZE = 100
 """The maximum number of printed messages to acknowledge together. A smaller batch is acknowledged if no message is waiting."""
+REDELIVERY_TIMEOUT = 2.0
+"""Seconds to wait for a printed message that was requeued together with an unprinted one."""
 _EXIT_FAILURE = 1
 
 
@@ -58,7 +64,7 @@ def receive(
 ) -> int:
     """Consume messages from DESTINATION (queue:///orders, or a queue name) and print them, one per line.
 
-    Each is acknowledged after its line is written. Exits with 1 if fewer messages arrive than requested.
+    Printed messages are acknowledged in batches of up to 100. Exits with 1 if fewer messages arrive than requested.
     """
     from jmsclient import AcknowledgeMode
     from jmsclient.destination import parse_destination
@@ -66,12 +72,14 @@ def receive(
     source = parse_destination(destination)
     limit, receive_timeout = _limit_and_timeout(count, everything, follow, timeout)
     with open_connection(url, "receive") as connection:
-        session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
+        capabilities = connection.capabilities
+        is_shared = capabilities.commit_takes_delivered and capabilities.transactions and isinstance(source, Queue)
+        session = connection.create_session(AcknowledgeMode.CLIENT if is_shared else AcknowledgeMode.INDIVIDUAL)
         consumer = session.create_consumer(source, selector, prefetch=min(PREFETCH, limit or PREFETCH))
         _interrupt_on_sigterm()
         try:
             with DeferredInterrupts() as interrupts:
-                received = _MessagePrinter(consumer, form, interrupts).run(limit, receive_timeout)
+                received = _MessagePrinter(consumer, form, interrupts, session if is_shared else None).run(limit, receive_timeout)
         except BrokenPipeError:
             discard_stdout()
             return _EXIT_FAILURE
@@ -114,9 +122,15 @@ def _interrupt_on_sigterm() -> None:
 
 
 class _MessagePrinter:
-    """Prints messages and acknowledges them. Signals are deferred, so that every printed message is acknowledged."""
+    """Prints messages and acknowledges them. Signals are deferred, so that every printed message is acknowledged.
 
-    def __init__(self, consumer: MessageConsumer, form: str, interrupts: DeferredInterrupts) -> None:
+    `shared_session` is the consumer's session if an acknowledgement covers all its messages.
+    """
+
+    def __init__(
+        self, consumer: MessageConsumer, form: str, interrupts: DeferredInterrupts, shared_session: Session | None = None
+    ) -> None:
+        self._shared_session = shared_session
         self._interrupts = interrupts
         self._consumer = consumer
         self._form = form
@@ -134,9 +148,26 @@ class _MessagePrinter:
                 received += 1
                 if len(self._unacknowledged) >= ACK_BATCH_SIZE:
                     self._acknowledge()
+        except BaseException:
+            if self._shared_session is not None and self._unacknowledged:
+                self._requeue_unprinted(self._shared_session)
+            raise
         finally:
             self._acknowledge()
         return received
+
+    def _requeue_unprinted(self, session: Session) -> None:
+        """Requeue all of the session's messages and receive the printed ones again, so that only those are acknowledged."""
+        printed, self._unacknowledged = self._unacknowledged, []
+        session.recover()
+        redelivered = []
+        for expected in printed:
+            message = self._consumer.receive(REDELIVERY_TIMEOUT)
+            if message is None or message.message_id is None or message.message_id != expected.message_id:
+                warn(f"the last {len(printed)} printed messages could not be acknowledged, and will be delivered again")
+                return
+            redelivered.append(message)
+        self._unacknowledged = redelivered
 
     def _write(self, message: Message) -> None:
         try:
