@@ -16,10 +16,12 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import Destination, Queue, TemporaryQueue, display_name
 from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
+from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, Peer, QueueReadAhead, Transport, TransportListener, TransportSession
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.context import AUTO, JvmContext
+from jmsclient_jvm.depths import QueueDepths
 from jmsclient_jvm.runtime import attach_thread, detach_thread, start_jvm
 from jmsclient_jvm.session import JvmSession
 from jmsclient_jvm.slot import Slot
@@ -43,6 +45,7 @@ class JvmTransport(Transport):
         self.context = JvmContext(endpoint, self._ended.set_result)
         self._sessions: set[JvmSession] = set()
         self._read_ahead_by_route: dict[str, QueueReadAhead | None] = {}
+        self._depths = QueueDepths(self, self._inquire_depth, endpoint.clock)
         self._temporaries = TemporaryDestinations(self.context)
         connected: SignalSafeFuture[None] = SignalSafeFuture(endpoint.clock)
         self._thread = JavaThread("connection", lambda: self._run(connected), self._end)
@@ -108,6 +111,15 @@ class JvmTransport(Transport):
             except JmsClientError:  # opening the receiver reports a bad destination or a lost connection
                 return QueueReadAhead(DefaultReadAhead.UNKNOWN)
         return known[route]
+
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._depths.get(destination, deadline)
+
+    def _inquire_depth(self, queue: Destination, deadline: float | None) -> int | None:
+        context = self.context
+        return self._inspect(
+            queue, deadline, lambda session, source: context.profile.queue_depth(session, source, context.endpoint)
+        )
 
     def _inspect(self, destination: Destination, deadline: float | None, call: Callable[[Any, Any], T]) -> T:
         """Return `call(session, target)`, where `session` is a short-lived JMS session and `target` is the Java destination."""
@@ -183,5 +195,6 @@ class JvmTransport(Transport):
             pipelines_sends=False,
             assigns_message_ids=True,
             destination_properties=True,
+            depth_inquiry=True,
         )
         self.capabilities = context.profile.capabilities(detected)

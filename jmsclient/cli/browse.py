@@ -6,12 +6,12 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
-from jmsclient.cli.output import echo
+from jmsclient.cli.output import echo, warn
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name, parse_destination
 from jmsclient.errors import MessageFormatError
 from jmsclient.jms.connection import core_of
-from jmsclient.operations.browse import is_missing_queue
+from jmsclient.operations.browse import browse_queue, is_missing_queue
 
 _EXIT_FAILURE = 1
 
@@ -33,9 +33,8 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
         if is_missing_queue(connection, destination):
             echo(f"{display_name(destination)} was not found; see: {suggest('destinations list', 'url')}", err=True)
             return 0
-        browser = connection.create_session().create_browser(queue, selector)
         try:
-            for number, message in enumerate(browser, 1):
+            for number, message in enumerate(browse_queue(connection, queue, warn, selector), 1):
                 try:
                     write_line(format_message(message, form))
                 except MessageFormatError as error:

@@ -117,7 +117,7 @@ def list_dead_letters(
         columns = [name for name in rows[0] if is_shown.get(name, True)]
         print_table(columns, [[_cell(name, row[name]) for name in columns] for row in rows])
     else:
-        echo(f"there is no such message on {queues}", err=True)
+        echo(f"there is no such message on {queues.searched}", err=True)
     return _EXIT_FAILURE if queues.incomplete else 0
 
 
@@ -141,7 +141,7 @@ def show_dead_letter(
         found = _search(connection, queues, DeadLetterFilter(ids=(id,), **criteria), SEARCH_LIMIT)
         if not found:
             listing = suggest("dead-letters list", "url", "queue", "history", "namespace")
-            raise click.ClickException(f"there is no message {id!r} on {queues}; see: {listing}")
+            raise click.ClickException(f"there is no message {id!r} on {queues.searched}; see: {listing}")
         message = next((message for _, message in found if record_of(message).service == namespace), found[0][1])
         if len(found) > 1:
             echo(f"{len(found)} dead letters have this id; choose another with --service or --subscription", err=True)
@@ -159,7 +159,7 @@ def _search(
     for queue in queues.queues:
         searched = Progress(f"searching {display_name(queue)}")
         with queues.reading(queue):
-            for message in peek_messages(connection, queue, limit):
+            for message in peek_messages(connection, queue, limit, queues.report_partial):
                 searched.advance()
                 if letter_filter(message):
                     found.append((queue, message))
@@ -381,6 +381,7 @@ def _select_messages(
         raise click.ClickException(f"there is no queue {queues}")
     selection, progress = [], Progress("searching")
     selected: list[Message] = []
+    partly_read: list[tuple[Destination, DeadLetterQueue]] = []
 
     def is_selected(message: Message) -> bool:
         progress.advance()
@@ -393,14 +394,31 @@ def _select_messages(
                 if messages := letters.find(is_selected, None if limit is None else limit - len(selected)):
                     selection.append((queue, letters, messages))
                     selected += messages
+                for gap in letters.gaps:
+                    queues.report_partial(gap)
+                    partly_read.append((queue, letters))
         service.print_left()
         service.print_others(selected)
         if missing := letter_filter.missing(selected) if limit is None else []:
-            where = f"{queues} for this service" if service.left else queues
+            where = f"{queues.searched} for this service" if service.left else queues.searched
             raise click.ClickException(f"not on {where}, so nothing was done: {', '.join(missing)}")
         if not selected and not service.left:
-            echo(f"there is no such message on {queues}", err=True)
+            echo(f"there is no such message on {queues.searched}", err=True)
         yield selection
+        if len(selected) != limit and (not letter_filter.ids or letter_filter.missing(selected)):
+            for queue, letters in partly_read:
+                queues.incomplete |= _report_remainder(queue, letters, letter_filter)
+
+
+def _report_remainder(queue: Destination, letters: DeadLetterQueue, letter_filter: DeadLetterFilter) -> bool:
+    """Browse a partly read queue again, because the broker now shows later messages. Return whether selected ones may remain."""
+    if letters.find(letter_filter, 1):
+        echo(f"matching messages remain on {display_name(queue)}; run the command again", err=True)
+        return True
+    if letters.gaps:
+        advice = "retry or drop the earlier ones first, or raise the broker's maxBrowsePageSize"
+        echo(f"matching messages may remain on {display_name(queue)}; {advice}", err=True)
+    return bool(letters.gaps)
 
 
 def _edit_body(message: Message) -> bool:

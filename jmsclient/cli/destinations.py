@@ -20,7 +20,8 @@ from jmsclient.cli.holders import release, stuck
 from jmsclient.cli.output import UNKNOWN, echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name
-from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
+from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import is_missing_queue
 from jmsclient.system.shell import quote_argument
 
@@ -67,16 +68,31 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
 
     parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stats") as connection:
-        administration = connection.administration
-        if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
-            echo(f"the store has no data for {display_name(parsed)}: it was emptied, or never used", err=True)
-            # Create the queue by browsing it, so that it has statistics. It exists until this command ends.
-            list(connection.create_session().create_browser(parsed.address))
-        results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
+        results = _depth_only(connection, parsed) if connection.capabilities.depth_inquiry else _statistics(connection, parsed)
     if form == "json":
         print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)
     else:
         print_table(_COLUMNS, [_cells(source, statistics) for source, statistics in results])
+
+
+def _depth_only(connection: Connection, queue: Destination | None) -> list[tuple[Destination, DestinationStatistics]]:
+    if queue is None:
+        raise UnsupportedFeatureError(
+            f"a Java client cannot list the queues; name one: {suggest('destinations stats QUEUE', 'url')}"
+        )
+    core = core_of(connection)
+    statistics = core.transport.queue_depth(core.destination_settings.resolve(queue), None)
+    return [] if statistics is None else [(queue, statistics)]
+
+
+def _statistics(connection: Connection, destination: Destination | None) -> list[tuple[Destination, DestinationStatistics]]:
+    if destination is None:
+        return _all_statistics(connection.administration)
+    if is_store_owner(connection) and is_missing_queue(connection, destination):
+        echo(f"the store has no data for {display_name(destination)}: it was emptied, or never used", err=True)
+        # Create the queue by browsing it, so that it has statistics. It exists until this command ends.
+        list(connection.create_session().create_browser(destination.address))
+    return [(destination, connection.administration.statistics(destination))]
 
 
 def _all_statistics(administration: Administration) -> list[tuple[Destination, DestinationStatistics]]:
@@ -184,8 +200,8 @@ def _print_move_result(result: ManagementResult, form: str) -> None:
     echo(f"{len(result.done) + result.unnamed} moved, {len(result.refused)} not moved", err=True)
 
 
-_MESSAGE_COUNT_COLUMNS = ("current", "pending", "high", "received")
-_COLUMNS = ("destination", *_MESSAGE_COUNT_COLUMNS, "bytes", "consumers", "blocked", "paused", "pending by kind")
+_MESSAGE_COUNT_COLUMNS = ("pending", "high", "received")
+_COLUMNS = ("destination", "current", *_MESSAGE_COUNT_COLUMNS, "bytes", "consumers", "blocked", "paused", "pending by kind")
 
 
 def _cells(destination: Destination, statistics: DestinationStatistics) -> list[str]:
@@ -193,6 +209,7 @@ def _cells(destination: Destination, statistics: DestinationStatistics) -> list[
     paused = [kind for kind in PAUSE_KINDS if getattr(statistics, f"{kind}_paused")]
     return [
         display_name(destination),
+        f"at least {statistics.messages_at_least}" if statistics.messages_at_least else _format_sum(statistics.messages_current),
         *[_format_sum(getattr(statistics, f"messages_{column}")) for column in _MESSAGE_COUNT_COLUMNS],
         _format_sum(statistics.bytes_current, statistics.bytes_pending),
         _format_sum(statistics.consumers_current),

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from jmsclient.cli.in_doubt import open_store
-from jmsclient.cli.output import echo
+from jmsclient.cli.output import echo, warn
 from jmsclient.destination import Destination, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, ConnectionLostError, InvalidDestinationError, JmsClientError
 from jmsclient.jms.connection import Connection, core_of
@@ -29,7 +29,8 @@ class ErrorQueues:
     def __init__(self, connection: Connection, name: str | None, history: str | None, namespace: str) -> None:
         self._default = core_of(connection).transport.error_destination if name is None else physical_destination(name)
         self.incomplete = False
-        """Whether a queue exists but could not be read."""
+        """Whether a queue exists but could not be read, or may still have selected messages."""
+        self._is_partial = False
         own = [*_from_settings(), *_from_history(history, namespace)] if name is None else []
         by_address = {} if self._default is None else {self._default.address: self._default}
         self.queues = list((by_address | {queue.address: queue for queue in own if can_hold_messages(queue.address)}).values())
@@ -38,6 +39,16 @@ class ErrorQueues:
 
     def __str__(self) -> str:
         return " or ".join(map(display_name, self.queues))
+
+    @property
+    def searched(self) -> str:
+        """The names of the queues, for a statement that a message was not found."""
+        return f"the searched part of {self}" if self._is_partial else str(self)
+
+    def report_partial(self, explanation: str) -> None:
+        """Warn that only the head of a queue was searched."""
+        self._is_partial = True
+        warn(explanation)
 
     def keep_only_default(self) -> None:
         """Leave out the triggers' own error destinations, and say so. Raises ConfigurationError if no queue remains."""

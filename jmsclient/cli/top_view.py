@@ -91,7 +91,9 @@ def _destinations_table(destinations: Sequence[Json]) -> Group:
 
 
 def _destination_row(destination: Json) -> list[str]:
-    numbers = (_format_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
+    numbers = [_format_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending")]
+    if lower_bound := destination.get("messages_at_least"):
+        numbers[0] = f"at least {lower_bound:,}"
     kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
     subscriptions = ", ".join(destination.get("subscriptions", ()))
     name = display_name(destination["name"]) + (f" ({subscriptions})" if subscriptions else "")

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 import click
 
 from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
-from jmsclient.destination import display_name
-from jmsclient.errors import ConfigurationError
+from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.jms.connection import Connection
+from jmsclient.operations.browse import can_hold_messages
 from jmsclient.operations.trace import Trace, TraceStep
 
 _EXIT_FAILURE = 1
@@ -34,6 +38,7 @@ _JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
 @history_option
 @namespace_option
 @click.option("--trigger", "triggers", multiple=True, metavar="NAME", help="Not needed: all triggers are searched.")
+@click.option("--queue", "queues", multiple=True, metavar="NAME", help="Search only this queue. May be repeated.")
 @url_option
 @table_option
 def trace(
@@ -43,6 +48,7 @@ def trace(
     history: str | None,
     namespace: str,
     triggers: tuple[str, ...],
+    queues: tuple[str, ...],
     url: str | None,
     form: str,
 ) -> int:
@@ -60,7 +66,8 @@ def trace(
     message_trace.read_journals(journals)
     if url is not None:
         with message_trace.querying("the broker"), open_connection(url, "trace") as connection:
-            message_trace.query_broker(connection, connection.administration.destinations())
+            named = list(map(physical_destination, queues))
+            message_trace.query_broker(connection, named or _known_destinations(connection, message_trace, history, namespace))
     if history is not None:
         with message_trace.querying("the history"), open_store(history, namespace) as store:
             scope = HistoryScope(store)
@@ -76,6 +83,23 @@ def trace(
     else:
         echo(f"no record of {id} in the sources searched", err=True)
     return 0 if steps else _EXIT_FAILURE
+
+
+def _known_destinations(connection: Connection, message_trace: Trace, history: str | None, namespace: str) -> list[Destination]:
+    """Return the broker's destinations. If it cannot list them, return the error queues and those that triggers are named after."""
+    if connection.capabilities.administration or not connection.capabilities.browse:
+        return list(connection.administration.destinations())
+    names = set(message_trace.triggers)
+    if history is not None:
+        with suppress(JmsClientError), open_store(history, namespace) as store:  # the later query of the history reports the error
+            names.update(HistoryScope(store).triggers)
+    queues = [parse_destination(name) for name in sorted(names) if can_hold_messages(name)]
+    with suppress(ConfigurationError):  # no error queue is known
+        queues += ErrorQueues(connection, None, history, namespace).queues
+    queues = list(dict.fromkeys(queues))
+    searched = ", ".join(map(display_name, queues)) or "none"
+    message_trace.gaps.append(f"this connection cannot list the queues (searched: {searched}); name others with --queue")
+    return queues
 
 
 def _fields(step: TraceStep) -> dict[str, Any]:

@@ -42,15 +42,20 @@ class DepthQuery:
     def _read_all(self) -> None:
         triggers = list(self._worker.triggers.values())
         transport = triggers[0].transport if triggers else None
-        if transport is None or not transport.capabilities.administration:
+        if transport is None or not (transport.capabilities.administration or transport.capabilities.depth_inquiry):
             self._latest.clear()
             return
-        administration = transport.administration()
+        administration = transport.administration() if transport.capabilities.administration else None
         destinations = {str(destination): destination for trigger in triggers for destination in trigger.declaration.destinations}
         self._latest = {uri: statistics for uri, statistics in self._latest.items() if uri in destinations}
         for uri, destination in destinations.items():
             try:
-                self._latest[uri] = administration.statistics(destination)
-                self._answered_at = time.monotonic()
+                found = (
+                    transport.queue_depth(destination, None) if administration is None else administration.statistics(destination)
+                )
             except JmsClientError:  # for example, the user lacks permission to read this destination's statistics
+                found = None
+            if found is None:
                 self._latest.pop(uri, None)
+            else:
+                self._latest[uri], self._answered_at = found, time.monotonic()

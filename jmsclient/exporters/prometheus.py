@@ -34,7 +34,11 @@ from jmsclient.prefetch.buffer import GAUGE_NAMES
 
 DECISIONS = ("new", "duplicate", "in_doubt", "in_progress")
 OUTCOMES = ("completed", "acknowledged", "given_back", "parked", "retrying")
-DEPTHS = {"current": "that are available for delivery", "pending": "that are in flight"}
+DEPTHS = {
+    "current": "that are available for delivery",
+    "pending": "that are in flight",
+    "at_least": "that were counted before the count stopped at its limit",
+}
 
 
 class PrometheusExporter:

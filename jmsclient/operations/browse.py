@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Generator, Mapping
+from itertools import islice
 from typing import Any
 
-from jmsclient.destination import EXCHANGE_PREFIXES, Destination, Queue
+from jmsclient.destination import EXCHANGE_PREFIXES, Destination, Queue, display_name
 from jmsclient.errors import InvalidDestinationError, JmsClientError, MessageFormatError
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.jms.connection import Connection
@@ -15,6 +16,21 @@ from jmsclient.trigger.declaration.joins import SET_SOURCE, SetContent
 
 TIME_HEADERS = ("timestamp", "expiration", "delivery_time")
 YEAR_3000 = 32_503_680_000
+
+
+def browse_queue(
+    connection: Connection, queue: str, on_partial: Callable[[str], object], selector: str | None = None
+) -> Generator[Message, None, None]:
+    """Yield a queue's messages. At the end, call `on_partial` with an explanation if the broker may have left some out."""
+    limit, count = connection.capabilities.browse_limit, 0
+    with connection.create_session() as session:
+        for message in session.create_browser(queue, selector):
+            count += 1
+            yield message
+        if limit is not None and selector and count < limit:  # the broker applies the selector only to the head of the queue
+            count = sum(1 for _ in islice(session.create_browser(queue), limit))
+    if limit is not None and count >= limit:
+        on_partial(f"{display_name(queue)} may have more than the {count:,} messages that the broker shows to a browser")
 
 
 def is_missing_queue(connection: Connection, destination: Destination) -> bool:

@@ -11,9 +11,10 @@ a client, the queue is therefore browsed first, and only the selected messages a
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import islice
 from types import TracebackType
@@ -35,6 +36,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.message.dead_letter import ORIGINAL_DESTINATION
+from jmsclient.operations.browse import browse_queue
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.origin import Origin, origin_of, subscription_queue_of, unproven_properties
@@ -47,8 +49,6 @@ TRANSACTION_SIZE = 100
 """The maximum number of messages per transaction."""
 SELECTION_TIMEOUT = 5.0
 """Seconds to wait for the next message from a receiver that selects messages by their ids."""
-BROWSE_LIMIT = 400
-"""The maximum number of messages that ActiveMQ Classic shows to a browser by default."""
 IDLE_TIMEOUT = 1.0
 """Seconds without a message after which the queue counts as empty, if the broker does not support draining."""
 
@@ -62,6 +62,8 @@ class DeadLetterQueue:
         Raises:
             UnsupportedFeatureError: The broker may delete messages that are released.
         """
+        self.gaps: list[str] = []
+        """Explains why the last `find` may not have seen the whole queue. Empty if it has, or if it stopped at a limit."""
         self._core = core_of(connection)
         transport = self._core.transport
         self._connection = connection
@@ -102,8 +104,9 @@ class DeadLetterQueue:
             UnsupportedFeatureError: The receiver cannot hold enough unsettled messages.
         """
         if self._receives_by_id:
-            with self._connection.create_session() as session:
-                return list(islice(filter(predicate, islice(session.create_browser(str(self._queue)), search_limit)), limit))
+            self.gaps = []
+            with closing(browse_queue(self._connection, str(self._queue), self.gaps.append)) as browsed:
+                return list(islice(filter(predicate, islice(browsed, search_limit)), limit))
         matches: list[Message] = []
         while (limit is None or len(matches) < limit) and (search_limit is None or len(self._received) < search_limit):
             arrivals = self._receive_next(PREFETCH if search_limit is None else min(PREFETCH, search_limit - len(self._received)))
@@ -271,7 +274,7 @@ class DeadLetterQueue:
             selector = f"{marker} IS NOT NULL AND {ORIGINAL_DESTINATION} IS NOT NULL"
             with self._connection.create_session() as session:
                 self._marked_ids = [browsed.message_id for browsed in session.create_browser(self._queue.route, selector)]
-        return len(self._marked_ids) >= BROWSE_LIMIT or message.message_id in self._marked_ids
+        return len(self._marked_ids) >= (self._capabilities.browse_limit or math.inf) or message.message_id in self._marked_ids
 
     def _deadline(self) -> float | None:
         return self._clock.deadline(self._core.request_timeout)

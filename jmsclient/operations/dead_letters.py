@@ -20,7 +20,7 @@ from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.message.envelope import decode, encode
-from jmsclient.operations.browse import is_missing_queue, properties_of
+from jmsclient.operations.browse import browse_queue, is_missing_queue, properties_of
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.system.shell import command_line
 from jmsclient.transport.contract import NotAQueueError
@@ -74,20 +74,24 @@ class DeadLetterFilter:
         return [id_ for id_ in self.ids if id_ not in found_ids]
 
 
-def peek_messages(connection: Connection, queue: Destination, max_received: int) -> Iterator[Message]:
+def peek_messages(
+    connection: Connection, queue: Destination, max_received: int, on_partial: Callable[[str], object] = lambda _: None
+) -> Iterator[Message]:
     """Yield a queue's messages without consuming them.
 
-    If the broker cannot browse, the first `max_received` messages are received and requeued.
+    If the broker cannot browse, the first `max_received` messages are received and requeued. `on_partial` is called
+    with an explanation if the queue may have further messages.
     """
     if is_missing_queue(connection, queue):
         return
     if connection.capabilities.browse:
-        with connection.create_session() as session:
-            yield from session.create_browser(queue.route)
+        yield from browse_queue(connection, str(queue) if queue.jndi else queue.route, on_partial)
         return
     with DeadLetterQueue(connection, queue) as letters:
         messages = letters.find(lambda _: True, None, search_limit=max_received)
     yield from messages
+    if len(messages) >= max_received:
+        on_partial(f"{display_name(queue)} may have more than the {len(messages):,} messages that were read")
 
 
 def record_of(message: Message) -> DeadLetterRecord:

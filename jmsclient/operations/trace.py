@@ -24,9 +24,10 @@ from jmsclient.jms.connection import Connection
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.dead_letter import KEY, DeadLetterRecord
-from jmsclient.operations.browse import valid_timestamp
+from jmsclient.operations.browse import browse_queue, properties_of, valid_timestamp
 from jmsclient.transport.administration import MessageInfo
 
+_ID_PROPERTIES = ("uuid", KEY, ORIGINAL_ID)
 _OMITTED_FIELDS = {"time", "run", "event", "area", "trigger", "id", "text", "message_ids", "ids", "count", "sent", "begun"}
 
 
@@ -97,15 +98,19 @@ class Trace:
         ):
             self._steps.append(TraceStep(time=sent, source=source, event="sent", details={"message_id": message_id}))
 
-    def query_broker(self, connection: Connection, destinations: Iterable[Destination]) -> None:
+    def query_broker(self, connection: Connection, destinations: Iterable[Destination], limit: int | None = None) -> None:
         """Add a step for each copy of the message on these destinations.
 
-        Record in `gaps` each destination that cannot be browsed.
+        Record in `gaps` each destination that cannot be browsed to its end. Without administration, at most `limit` messages of
+        each queue are read.
         """
         for destination in destinations:
             self.triggers[str(destination)] = None  # a trigger without `name=` is named after its destination
             try:
-                self._steps += list(self._broker_steps(connection, destination))
+                if connection.capabilities.administration:
+                    self._search_listing(connection, destination)
+                else:
+                    self._search_with_browser(connection, destination, limit)
             except JmsClientError as error:
                 self.gaps.append(f"{display_name(destination)} cannot be browsed: {error}")
 
@@ -118,32 +123,46 @@ class Trace:
                 self._steps += _history_steps(trigger, entry, time.time())
         return len(self._steps) > step_count
 
-    def _broker_steps(self, connection: Connection, destination: Destination) -> Iterator[TraceStep]:
+    def _search_listing(self, connection: Connection, destination: Destination) -> None:
         list_messages = connection.administration.messages
         infos: dict[str | None, MessageInfo] = {
             info.message_id: info for info in list_messages(destination) if info.message_id in self.names
         }
         infos |= {info.message_id: info for info in list_messages(destination, _selector(self.names))}
-        now = time.time()
         browsed = _browse_by_id(connection, destination, set(infos))
         for id_, info in infos.items():
-            message = browsed.get(id_)
-            self.message = message or self.message
-            properties: Mapping[str, Any] = {} if message is None else message.properties
-            if "uuid" in properties:
-                self.names.add(str(properties["uuid"]))
-            record = DeadLetterRecord.read(properties)
-            if record.key:
-                self.names.add(record.key)
-            if record.trigger:
-                self.triggers[record.trigger] = None
-            sent = message.timestamp if message is not None else None if info.age is None else now - info.age
-            self.add_sent(sent, "broker", id_)
-            details: dict[str, Any] = {"message_id": id_, "delivery_count": info.delivery_count}
-            details |= {"reason": record.reason, "error_text": record.error_text}
-            yield TraceStep(
-                time=now, source="broker", event=f"is {info.state}", location=str(destination), actor=info.owner, details=details
+            if id_ not in browsed and info.age is not None:
+                self.add_sent(time.time() - info.age, "broker", id_)
+            self._add_copy(destination, info, browsed.get(id_), info.state, info.owner)
+
+    def _search_with_browser(self, connection: Connection, queue: Destination, limit: int | None) -> None:
+        for number, message in enumerate(browse_queue(connection, str(queue), lambda gap: self.gaps.append(f"{gap}."))):
+            if number == limit:
+                self.gaps.append(f"Only the first {limit:,} messages of {display_name(queue)} were searched.")
+                break
+            ids = (message.message_id, *map(properties_of(message).get, _ID_PROPERTIES))
+            if any(id_ is not None and str(id_) in self.names for id_ in ids):
+                self._add_copy(queue, message, message, "visible", None)
+
+    def _add_copy(
+        self, destination: Destination, listed: MessageInfo | Message, message: Message | None, state: str, owner: str | None
+    ) -> None:
+        """Add the step for one copy on the broker, and the ids and the trigger that its content reveals."""
+        properties: Mapping[str, Any] = {}
+        if message is not None:
+            self.message, properties = message, properties_of(message)
+            self.add_sent(message.timestamp, "broker", message.message_id)
+        self.names.update(str(properties[name]) for name in _ID_PROPERTIES if properties.get(name) not in (None, ""))
+        record = DeadLetterRecord.read(properties)
+        if record.trigger:
+            self.triggers[record.trigger] = None
+        details: dict[str, Any] = {"message_id": listed.message_id, "delivery_count": listed.delivery_count}
+        details |= {"reason": record.reason, "error_text": record.error_text}
+        self._steps.append(
+            TraceStep(
+                time=time.time(), source="broker", event=f"is {state}", location=str(destination), actor=owner, details=details
             )
+        )
 
 
 def _matching_lines(file: str, names: set[str], last_bytes: int | None) -> Iterator[dict[str, Any]]:
@@ -178,7 +197,7 @@ def _journal_step(line: dict[str, Any]) -> TraceStep:
 
 def _selector(names: Iterable[str]) -> str:
     quoted = ", ".join("'" + name.replace("'", "''") + "'" for name in sorted(names))
-    return " OR ".join(f"{name} IN ({quoted})" for name in ("uuid", KEY, ORIGINAL_ID))
+    return " OR ".join(f"{name} IN ({quoted})" for name in _ID_PROPERTIES)
 
 
 def _browse_by_id(connection: Connection, destination: Destination, ids: set[str | None]) -> dict[str | None, Message]:

@@ -74,6 +74,8 @@ class DestinationStatistics:
     production_paused: bool | None = False
     insertion_paused: bool | None = False
     consumption_paused: bool | None = False
+    messages_at_least: int | None = None
+    """A lower bound for `messages_current`. It is set only if that is None, because a count stopped at its limit."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

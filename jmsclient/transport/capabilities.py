@@ -48,6 +48,8 @@ class Capabilities:
     """Sessions can be TRANSACTED."""
     browse: bool = False
     """Queues can be browsed."""
+    browse_limit: int | None = None
+    """The number of messages after which the broker, by default, ends a browse without an error. None means no limit."""
     selectors: bool = False
     """The broker applies JMS selectors."""
     delayed_delivery: bool = False
@@ -77,6 +79,8 @@ class Capabilities:
     """The backend applies `Destination.jndi`, `queue_manager` and `properties`."""
     read_ahead_inquiry: bool = False
     """The backend implements `Transport.queue_read_ahead`, because it needs a queue's DEFREADA before it opens a receiver."""
+    depth_inquiry: bool = False
+    """The backend implements `Transport.queue_depth`, because it has no administration."""
     hidden_moves: bool = False
     """Whether the broker may move a message to a dead letter queue without recording the move in the message."""
     move_marker: str | None = None

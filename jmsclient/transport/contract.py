@@ -35,7 +35,7 @@ from jmsclient.transport.receiver import Arrival, PositionStore, QueueReadAhead,
 from jmsclient.transport.sender import Begun, Receipt, Sender
 
 if TYPE_CHECKING:
-    from jmsclient.transport.administration import Administration
+    from jmsclient.transport.administration import Administration, DestinationStatistics
     from jmsclient.transport.probe import ProbeReport, ProbeRequest
 
 
@@ -326,6 +326,21 @@ class Transport(ABC):
 
         Returns:
             The broker's answer, or None if the backend does not ask for this destination.
+        """
+        return None
+
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        """Find a queue's depth without administration. It is called only with `Capabilities.depth_inquiry`.
+
+        Args:
+            destination: The queue.
+            deadline: The monotonic time at which to stop waiting. With None, the backend's own timeout applies.
+
+        Returns:
+            Recent statistics with `messages_current` or `messages_at_least`, or None if there are none by the deadline.
+
+        Raises:
+            JmsClientError: The queue is missing, or the broker does not permit the request.
         """
         return None
 

@@ -10,7 +10,7 @@ from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.message import Content
-from jmsclient.transport.administration import Administration
+from jmsclient.transport.administration import Administration, DestinationStatistics
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer, QueueReadAhead, Transport, TransportSession
 from jmsclient.transport.openings import SessionLimitError
@@ -145,6 +145,9 @@ class ConnectionPool(Transport):
 
     def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
         return self.any_connected(deadline).queue_read_ahead(destination, deadline)
+
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._first.queue_depth(destination, deadline)
 
     def administration(self) -> Administration:
         return self._first.administration()

@@ -41,6 +41,8 @@ class TriggerStatus(TypedDict):
     subscriptions: NotRequired[dict[str, str]]
     """The name of the durable subscription for each topic address. Older workers leave it out."""
     error_destination: str | None
+    jndi_addresses: NotRequired[list[str]]
+    """The addresses above that are JNDI names. Older workers leave it out."""
     state: str
     reason: str | None
     concurrency: int
@@ -147,6 +149,7 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         destinations=[destination.address for destination in destinations],
         subscriptions={topic.address: name for topic, name in trigger.subscriptions.items()},
         error_destination=None if error_destination is None else error_destination.address,
+        jndi_addresses=[item.address for item in (*destinations, error_destination) if item is not None and item.jndi],
         state=trigger.state if trigger.error is None else "failed",
         reason=trigger.reason,
         concurrency=declaration.concurrency,

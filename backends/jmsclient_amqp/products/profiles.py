@@ -180,6 +180,7 @@ CLASSIC: Final = ProductProfile(
         release_without_count=False,
         delivery_count="none",  # The broker counts releases, and loses the count of failures when the link closes.
         reject="dead_letter",
+        browse_limit=400,  # maxBrowsePageSize
         move_marker="originalExpiration",
         drain="may_miss",
         order_of_mixed_persistence=False,

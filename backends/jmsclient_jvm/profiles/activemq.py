@@ -163,6 +163,13 @@ class ArtemisProfile(_ActiveMqProfile):
         # Use reflection, because the JMS interface hides `getCoreSession`.
         return session.getClass().getMethod("getCoreSession").invoke(session)
 
+    def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
+        """Return the broker's count, which includes delayed messages and those that consumers hold."""
+        answer = self.acknowledgement_transaction(session).queueQuery(source.getSimpleAddress())
+        if not answer.isExists():
+            raise InvalidDestinationError(f"there is no queue {str(source.getQueueName())!r}; check the name")
+        return int(answer.getMessageCount())
+
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Return the id that the sender gave to an AMQP message, or None.
 
@@ -233,7 +240,9 @@ class OpenWireProfile(_ActiveMqProfile):
         return None if kind is None else standard_error(exception, text) or kind(text)
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, shared_subscriptions=False, delayed_delivery=True, priorities=False, pipelines_sends=True)
+        return replace(
+            detected, shared_subscriptions=False, delayed_delivery=True, priorities=False, browse_limit=400, pipelines_sends=True
+        )
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         if milliseconds:

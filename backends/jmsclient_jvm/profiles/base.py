@@ -171,6 +171,10 @@ class Profile:
         """Return the number of deliveries after which the provider removes a message from a Java queue, or None if unknown."""
         return None
 
+    def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
+        """Return the number of messages on a Java queue, or None if the client cannot tell, so that a browser must count them."""
+        return None
+
     def queue_read_ahead(self, source: Any, endpoint: Endpoint) -> QueueReadAhead | None:
         """Return the read ahead default of a Java queue. It is called only with `Capabilities.read_ahead_inquiry`."""
         return None

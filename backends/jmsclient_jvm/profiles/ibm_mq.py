@@ -23,7 +23,13 @@ from jmsclient.transport.contract import Endpoint, QueueReadAhead
 from jmsclient.url_parameters import UrlParameters
 from jmsclient_jvm.errors import MissingRequirementError, describe
 from jmsclient_jvm.profiles.base import Profile
-from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshold, connection_names, default_read_ahead
+from jmsclient_jvm.profiles.ibm_mq_inquiry import (
+    DEFAULT_PORT,
+    backout_threshold,
+    connection_names,
+    current_depth,
+    default_read_ahead,
+)
 from jmsclient_jvm.profiles.ibm_mq_reasons import character_set_summary, reason_error, reason_summary, reduced_runtime_summary
 from jmsclient_jvm.profiles.ibm_mq_segments import UNUSED_FIELDS, pop_segment_position
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
@@ -146,6 +152,9 @@ class IbmMqProfile(Profile):
         if not self._is_direct:
             return None
         return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
+
+    def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
+        return current_depth(self._factory, str(source.getBaseQueueName()), endpoint) if self._is_direct else None
 
     def queue_read_ahead(self, source: Any, endpoint: Endpoint) -> QueueReadAhead:
         queue = str(source.getBaseQueueName())

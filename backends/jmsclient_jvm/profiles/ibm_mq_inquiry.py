@@ -1,4 +1,4 @@
-"""Queries a queue's BOTHRESH and DEFREADA. JMS cannot, so this module briefly connects through the IBM MQ classes for Java."""
+"""Queries a queue's BOTHRESH, DEFREADA and CURDEPTH. JMS cannot, so this module connects through the IBM MQ classes for Java."""
 
 from __future__ import annotations
 
@@ -26,6 +26,12 @@ def default_read_ahead(factory: Any, queue: str, endpoint: Endpoint) -> DefaultR
     """Return the queue's DEFREADA. It has its own inquiry, because an alias queue reports it but not BOTHRESH."""
     value = _inquire(factory, queue, endpoint, "MQIA_DEF_READ_AHEAD")
     return DefaultReadAhead.UNKNOWN if value is None else _READ_AHEAD_VALUES.get(value, DefaultReadAhead.UNKNOWN)
+
+
+def current_depth(factory: Any, queue: str, endpoint: Endpoint) -> int | None:
+    """Return the queue's CURDEPTH, or None if the queue manager does not report it, as for an alias queue."""
+    depth = _inquire(factory, queue, endpoint, "MQIA_CURRENT_Q_DEPTH")
+    return None if depth is None or depth < 0 else depth
 
 
 def connection_names(factory: Any) -> list[tuple[str, int]]:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from jmsclient.destination import Destination, parse_destination, with_display_names
+from jmsclient.destination import Destination, with_display_names
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit, emit_messages
 from jmsclient.message import Message
@@ -65,7 +65,7 @@ def settle_dead_letters(
         The key of each message that was found, with None on success or the reason for the failure.
     """
     requested = set(keys)
-    with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
+    with DeadLetterQueue(deployment.connection(), deployment.destination(queue)) as letters:
         messages, owner = [], owner_of(deployment)
         for message in letters.find(lambda message: identify(queue, message)[0] in requested, len(keys)):
             if owner.owns(message):
@@ -197,6 +197,8 @@ class ConsoleActions:
         text = f"{_subject(request.act, done)}: {outcome}." if done else "Nothing was done."
         text += f" {len(refused):,} refused: {refused[0][1]}." if refused else ""
         text += f" Not applied everywhere: {as_text('; '.join(worker_errors))}." if worker_errors else ""
+        gaps = self._letters.gaps if request.reason else []
+        text += f" The group may have more messages, so refresh the list: {' '.join(gaps)}" if gaps else ""
         if done:
             self.log.append((time.time(), f"{text} ({by})"))
             emit("console", "console_act", f"{by} on the console: {text}", act=request.act, by=by, count=len(done))
@@ -204,7 +206,7 @@ class ConsoleActions:
             "done": done[:MAX_LISTED_KEYS],
             "count": len(done),
             "refused": refused[:MAX_LISTED_KEYS],
-            "whole": bool(done) and not refused and not worker_errors,
+            "whole": bool(done) and not refused and not worker_errors and not gaps,
             "text": text,
         }
 

@@ -5,6 +5,7 @@ Malformed or hostile content never raises an exception.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -13,11 +14,14 @@ from typing import Any
 
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
+from jmsclient.message.xml_text import encoding_of_bytes
 from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, properties_of, valid_timestamp
 from jmsclient.operations.console.text import Json, as_text
+from jmsclient.operations.console.xml_bodies import has_xml_field, indented, is_xml
 
 MAX_FIELDS = 200
 MAX_BODY_LENGTH = 20_000
+MAX_SEARCHED_LENGTH = 8 << 20
 MAX_HINT_LENGTH = 80
 MAX_HINT_FIELDS = 3
 
@@ -47,10 +51,19 @@ class ContentFormatter:
 
     def has_field(self, message: Message, name: str, value: str) -> bool:
         """Return whether the property or body field `name` has this value, ignoring case."""
-        sources = (properties_of(message), self._body(message))
+        body = self._body(message)
+        if isinstance(body, str) and is_xml(body) and has_xml_field(body, name, value):
+            return True
+        sources = (properties_of(message), body)
         return any(
             isinstance(source, Mapping) and name in source and as_text(source[name]).lower() == value.lower() for source in sources
         )
+
+    def has_word(self, message: Message, word: str) -> bool:
+        """Return whether the body contains this word or phrase, such as an account number, ignoring case."""
+        body = self._body(message)
+        text = body if isinstance(body, str) else as_text(body, MAX_SEARCHED_LENGTH)
+        return body is not None and re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", text, re.IGNORECASE) is not None
 
     def details(self, message: Message) -> Json:
         """Return the message's headers, properties, body and send time for display.
@@ -69,16 +82,26 @@ class ContentFormatter:
 
     def _body(self, message: Message) -> object:
         try:
-            return body_of(message) if self._bodies else None
+            return _with_xml_decoded(body_of(message)) if self._bodies else None
         except JmsClientError as error:
             return f"(The body cannot be read: {error})"
+
+
+def _with_xml_decoded(body: object) -> object:
+    """Return the text of a bytes body that holds XML, and any other body unchanged."""
+    if isinstance(body, bytes):
+        with suppress(LookupError, UnicodeError):
+            if is_xml(text := body.decode(encoding_of_bytes(body) or "utf-8")):
+                return text
+    return body
 
 
 def _format_body(body: object) -> str | list[tuple[str, str]]:
     if isinstance(body, Mapping):
         return _pairs(body)
     if isinstance(body, str):
-        return "\n".join(map(printable, body[:MAX_BODY_LENGTH].split("\n"))) + "…" * (len(body) > MAX_BODY_LENGTH)
+        text = indented(body[:MAX_BODY_LENGTH]) if is_xml(body) else body[:MAX_BODY_LENGTH]
+        return "\n".join(map(printable, text.split("\n"))) + "…" * (len(body) > MAX_BODY_LENGTH)
     return as_text(body, MAX_BODY_LENGTH)
 
 

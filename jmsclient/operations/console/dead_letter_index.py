@@ -20,8 +20,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from jmsclient.concurrency.queries import start_query
-from jmsclient.destination import parse_destination
-from jmsclient.errors import JmsClientError, UnsupportedFeatureError
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError, UnsupportedFeatureError
 from jmsclient.message import Message
 from jmsclient.operations.browse import valid_timestamp
 from jmsclient.operations.console.contents import ContentFormatter
@@ -121,6 +120,8 @@ class DeadLetterIndex:
     def __init__(self, deployment: Deployment, destinations: DestinationMetrics, contents: ContentFormatter) -> None:
         self.largest_group: Json | None = None
         self.first_failure: float | None = None
+        self.gaps: list[str] = []
+        """A sentence for each queue that the last scan may not have read to its end."""
         self._deployment = deployment
         self._destinations = destinations
         self._contents = contents
@@ -151,9 +152,9 @@ class DeadLetterIndex:
         complete = not wait([scan], SCAN_TIMEOUT).not_done
         if complete:
             scan.result()
-        rows, limit = self._rows(), MAX_LETTERS if self._deployment.connection().capabilities.browse else SEARCH_LIMIT
-        truncated = len(rows) > MAX_REASONS or len(self) >= limit
-        return {"items": rows[:MAX_REASONS], "complete": complete, "read": len(self), "more": truncated}
+        rows, gaps = self._rows(), self.gaps.copy()
+        truncated = len(rows) > MAX_REASONS or bool(gaps)
+        return {"items": rows[:MAX_REASONS], "complete": complete, "read": len(self), "more": truncated, "gaps": gaps}
 
     def groups(self, *, wait_for_scan: bool) -> list[FailureGroup]:
         """Return the dead letters that have been read so far, grouped by failure.
@@ -203,7 +204,10 @@ class DeadLetterIndex:
         self.first_failure = min((row["first"] for row in rows if row["first"]), default=None)
 
     def _browse_for(self, queue: str, letter: ListedLetter) -> Message | None:
-        messages = self._messages(queue) if self._deployment.connection().capabilities.browse else ()
+        connection = self._deployment.connection()
+        messages = (
+            peek_messages(connection, self._deployment.destination(queue), SEARCH_LIMIT) if connection.capabilities.browse else ()
+        )
         return next(
             (
                 message
@@ -231,17 +235,30 @@ class DeadLetterIndex:
                 f"This broker cannot browse. The console can receive and requeue the first {SEARCH_LIMIT:,} messages, "
                 "which the broker may count as a delivery."
             )
-        free_cache_bytes = MAX_CACHED_BYTES
+        free_cache_bytes, self.gaps = MAX_CACHED_BYTES, []
         for queue in sorted(self._destinations.error_queues(connection)):
-            for number, message in enumerate(islice(self._messages(queue), MAX_LETTERS)):
+            for number, message in enumerate(self._scan_queue(queue)):
                 if not number % YIELD_EVERY:
                     time.sleep(YIELD_SECONDS)
                 free_cache_bytes -= OVERHEAD_BYTES + (message.arrival.size if message.arrival else 0)
                 self._add(queue, message, cache_message=free_cache_bytes > 0)
         self._summarize()
 
-    def _messages(self, queue: str) -> Iterator[Message]:
-        return peek_messages(self._deployment.connection(), parse_destination(queue), SEARCH_LIMIT)
+    def _scan_queue(self, queue: str) -> Iterator[Message]:
+        """Yield a queue's first dead letters, and record in `gaps` why there may be others."""
+        connection, gaps = self._deployment.connection(), self.gaps
+        try:
+            messages = peek_messages(
+                connection, self._deployment.destination(queue), SEARCH_LIMIT, lambda gap: gaps.append(f"{gap}.")
+            )
+            yield from islice(messages, MAX_LETTERS)
+            if next(messages, None) is not None:
+                gaps.append(f"Only the first {MAX_LETTERS:,} messages of {short_name(queue)} were read.")
+        except ConfigurationError as error:  # a missing or forbidden queue must not hide the dead letters of the others
+            if len(self._destinations.errors) == 1:
+                raise
+            if not isinstance(error, InvalidDestinationError):
+                gaps.append(f"{short_name(queue)} was not read: {error}.")
 
     def _add(self, queue: str, message: Message, *, cache_message: bool) -> None:
         record, (key, failure_time) = record_of(message), identify(queue, message)

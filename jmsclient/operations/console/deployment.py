@@ -9,8 +9,10 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import cached_property
 
+from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
 from jmsclient.history.contract import DocumentHistory, ParkedCount
 from jmsclient.history.outbox import OutboxStore
@@ -36,6 +38,8 @@ class Deployment:
     ) -> None:
         self.name = name
         self.journal = journal
+        self.jndi_addresses: frozenset[str] = frozenset()
+        """The addresses that the workers look up in JNDI."""
         self._connect = connect
         self._histories = histories
         self._connection_lock = threading.Lock()  # held while the connection is opened
@@ -58,6 +62,11 @@ class Deployment:
                 self.disconnect()
                 raise ConnectionLostError("the worker has not connected to its broker, or has stopped")
             return connection
+
+    def destination(self, address: str) -> Destination:
+        """Return the destination that the workers use for an address."""
+        destination = parse_destination(address)
+        return replace(destination, jndi=True) if address in self.jndi_addresses else destination
 
     def histories(self) -> dict[str, DocumentHistory]:
         """Return the histories by display name. Raises the errors of `open_history`."""

@@ -33,6 +33,8 @@ OTHERS_PER_SAMPLE = 4
 """The number of destinations without a trigger to refresh per sample. It is small because the queries compete with the handlers."""
 CACHE_TTL = 5.0
 """Seconds after which the destination list, a destination's row and an unused filter expire."""
+DEPTH_TIMEOUT = 1.5
+"""Seconds that one sample waits for the depths from a Java client. A slower answer appears in a later sample."""
 PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
@@ -108,6 +110,7 @@ class DestinationMetrics:
         self._rows: dict[str, Json] = {}
         self._sampled_at: dict[str, float] = {}
         self._changed_at = -math.inf
+        self._depth_deadline: float | None = None
 
     def expire(self) -> None:
         """Make the next sample query all displayed destinations, because an action may have changed them."""
@@ -119,6 +122,7 @@ class DestinationMetrics:
             (self.consumed, self.errors),
             [trigger for status in statuses for trigger in status["triggers"]],
         )
+        self._deployment.jndi_addresses |= {address for trigger in triggers for address in trigger.get("jndi_addresses", ())}
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
         self._subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
         self.errors |= {address for trigger in triggers if can_hold_messages(address := trigger["error_destination"] or "")}
@@ -162,6 +166,7 @@ class DestinationMetrics:
         displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
         actions = {"pause_kinds": _query_or_none(lambda: connection.administration.pause_kinds) or ()}
+        self._depth_deadline = core_of(connection).clock.deadline(DEPTH_TIMEOUT)
         new_rows = {address: self._query_row(connection, address) | actions for address in self._addresses_due(displayed, now)}
         self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in displayed}
         self._rows = {address: new_rows.get(address) or self._rows[address] for address in displayed}
@@ -178,12 +183,25 @@ class DestinationMetrics:
     def _query_row(self, connection: Connection, address: str) -> Json:
         """Return a destination's row. A topic counts only the triggers' own subscriptions, not those of other services."""
         names = sorted(name for topic, name in self._subscriptions if topic == address)
+        if connection.capabilities.depth_inquiry and not names:
+            return self._row(address, self._depth(connection, address)) | {"subscriptions": {}}
         if not names:
             return self._row(address, _query_or_none(partial(_statistics, connection, address))) | {"subscriptions": {}}
         found = {name: _query_or_none(partial(_subscription_statistics, connection, name)) for name in names}
         backlogs = {name: statistics and statistics.messages_current for name, statistics in found.items()}
         known = [statistics for statistics in found.values() if statistics is not None]
         return self._row(address, reduce(_add, known) if known else None) | {"subscriptions": backlogs}
+
+    def _depth(self, connection: Connection, address: str) -> DestinationStatistics | None:
+        """Return a queue's depth from a Java client. That may need a browser, so ask only while the overview has a viewer."""
+        if not any(time.monotonic() - used_at < CACHE_TTL for used_at in self._filters.values()):
+            return None
+        try:
+            return core_of(connection).transport.queue_depth(self._deployment.destination(address), self._depth_deadline)
+        except InvalidDestinationError:  # an error queue may be created only when it is first used
+            return None if address in self.consumed else _UNUSED
+        except JmsClientError:
+            return None
 
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {

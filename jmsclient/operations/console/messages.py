@@ -14,7 +14,6 @@ from dataclasses import replace
 from itertools import islice
 from typing import TypeVar
 
-from jmsclient.destination import parse_destination
 from jmsclient.errors import JmsClientError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Message
@@ -28,7 +27,7 @@ from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey
 from jmsclient.operations.console.outbox import REFUSED, group_of, group_rows, reason_of, refusals_by_key
 from jmsclient.operations.console.overview import Overview
-from jmsclient.operations.console.text import Json, as_text, short_name
+from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
 from jmsclient.operations.console.timeline import state_of, timeline_of
 from jmsclient.operations.refused_messages import Refusal
 from jmsclient.operations.trace import Trace
@@ -128,7 +127,7 @@ class MessageViews:
         return _page(letters, after, _dead_letter_row)
 
     def find(self, text: str, after: int) -> Json:
-        """Find messages by their full id. Parked, dead and refused messages also match a part of the id, or `NAME=VALUE`."""
+        """Find messages by their full id. Stuck messages also match a part of the id, a word of the body, or `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
         with trace.querying("The history"):
             rows += self._search_parked(text, trace.gaps)
@@ -143,6 +142,9 @@ class MessageViews:
                 for item in letters
                 if text == item.message_id or self._matches(text, item.key.id, item.message)
             ]
+            trace.gaps += self._letters.gaps
+            if uncached := sum(item.message is None for item in letters):
+                trace.gaps.append(f"Only the id was searched in the last {pluralize(uncached, 'dead letter')}.")
         if not any(text in (row["id"], row["message_id"]) for row in rows):
             traced = self.message(MessageKey("any", text))
             trace.gaps += traced["gaps"]
@@ -206,7 +208,7 @@ class MessageViews:
                 trace.gaps.append(f"{row['name']} has too many messages to search here; use {command_line('trace')}.")
             elif row["role"] == "consumed" or (row["role"] == "other" and depth):
                 with trace.querying("The broker"):
-                    trace.query_broker(self._deployment.connection(), [parse_destination(row["key"])])
+                    trace.query_broker(self._deployment.connection(), [self._deployment.destination(row["key"])], MAX_SEARCH_DEPTH)
 
     def _search_parked(self, text: str, gaps: list[str]) -> list[Json]:
         """Search the oldest undecided messages, and look up a full id among the others."""
@@ -247,6 +249,7 @@ class MessageViews:
         return message is not None and (
             text in (message.message_id, properties_of(message).get(ORIGINAL_ID))
             or bool(equals and self._contents.has_field(message, name.strip(), value.strip()))
+            or self._contents.has_word(message, text)
         )
 
 

@@ -19,7 +19,7 @@ from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.message import Content
-from jmsclient.transport.administration import Administration
+from jmsclient.transport.administration import Administration, DestinationStatistics
 from jmsclient.transport.contract import Endpoint, QueueReadAhead, Transport, TransportListener, TransportSession
 from jmsclient.transport.credentials import explaining_password, with_current_password
 from jmsclient.transport.failover import Backoff, FailoverUrls, ReconnectPolicy
@@ -433,6 +433,9 @@ class ReconnectingTransport(Transport):
 
     def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
         return self._wait_for_transport(deadline).queue_read_ahead(destination, deadline)
+
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._wait_for_transport(self.clock.deadline(0.0)).queue_depth(destination, deadline)
 
     def administration(self) -> Administration:
         return self._wait_for_transport(self.clock.deadline(0.0)).administration()

@@ -14,7 +14,7 @@ export function deadLettersView() {
 	if (reasons?.error)
 		return errorState(reasons.error, reasons.status === 501 ? button("Load dead letters", loadByReceiving) : undefined);
 	if (!reasons?.items || (!reasons.complete && !reasons.items.length)) return loadingState();
-	if (!reasons.items.length && !path[2])
+	if (!reasons.items.length && !reasons.more && !path[2])
 		return emptyState("good", "No dead letters", "The error destinations are empty.", refreshButton());
 	return groupsView("Dead letters", "dead_letter", describe, ownerFilter(reasons.items));
 }

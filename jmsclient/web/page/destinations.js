@@ -23,10 +23,13 @@ const pauseSummary = (destination) =>
 		.filter(Boolean)
 		.join(", ");
 
+const waiting = (item) =>
+	item.messages_at_least ? `at least ${number(item.messages_at_least)}` : item.messages_current == null ? "unknown" : number(item.messages_current);
+
 /** Each column's heading, its classes, the statistic that it needs from the broker, and its content. */
 const COLUMNS = [
 	["10 minutes", "chart", "messages_current", (item) => item.chart && sparkline(item.chart, item.name)],
-	["Waiting", "number main", null, (item) => number(item.messages_current)],
+	["Waiting", "number main", null, waiting],
 	["In/s", "number wide", "messages_received", (item) => rate(item.rate_in)],
 	["Out/s", "number wide", "messages_received", (item) => rate(item.rate_out)],
 	["In flight", "number wide", "messages_pending", (item) => number(item.messages_pending)],

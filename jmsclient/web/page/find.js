@@ -7,7 +7,7 @@ import { hashFor, page } from "./state.js";
 import { STATES, pluralize } from "./words.js";
 
 const SEARCH_HELP =
-	"Enter the full id. For In Doubt messages and dead letters, you can also enter part of the id or a field: customer=17.";
+	"Enter the full id. For In Doubt messages and dead letters, you can also enter part of the id, a word of the body or a field: customer=17.";
 
 export function findView() {
 	const { path, list } = page;
@@ -20,6 +20,7 @@ export function findView() {
 				(message) => hashFor("find", path[1], message.key),
 				(message) => [STATES[message.state][1], message.hint].filter(Boolean).join(", "),
 			),
+			...(list?.gaps ?? []).filter((gap) => !page.message?.gaps?.includes(gap)).map((gap) => h("p", { class: "none next" }, gap)),
 		],
 		messageView(list?.total === 1 ? hashFor("find") : hashFor("find", path[1])),
 		path[2] || list?.total === 1,

@@ -15,7 +15,8 @@ import { number, pluralize } from "./words.js";
 export function groupsView(title, state, describe, filter = { matches: () => true }) {
 	const { reasons, path } = page;
 	const open = [openReason()].find((group) => group && filter.matches(group));
-	const note = reasons.complete ? reasons.more && "The list is truncated." : `Still loading: ${number(reasons.read)} so far.`;
+	const truncation = ["The list is incomplete.", ...(reasons.gaps ?? [])].join(" ");
+	const note = reasons.complete ? reasons.more && truncation : `Still loading: ${number(reasons.read)} so far.`;
 	return splitView(
 		[
 			listHeader(title),

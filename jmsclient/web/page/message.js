@@ -97,7 +97,7 @@ const contents = ({ body, properties, headers }) => [
 		? h("p", { class: "none" }, "Bodies are not shown on this console.")
 		: Array.isArray(body)
 			? fields(body)
-			: h("pre", { tabindex: 0 }, body),
+			: h("pre", { class: "body", tabindex: 0 }, body),
 	h("h2", null, "Properties"),
 	fields(withPlainNames(properties)),
 	h("h2", null, "Headers"),

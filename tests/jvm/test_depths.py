@@ -1,0 +1,46 @@
+"""Depths are counted within limits, and neither answers nor refusals are requested at every call. These tests need no Java."""
+
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import ConfigurationError, InvalidDestinationError, Queue, connect
+from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.jms.connection import core_of
+from jmsclient_jvm import depths
+
+QUEUE = Queue("orders")
+
+
+@pytest.fixture
+def transport():
+    with connect(f"embedded:{uuid4().hex}?private=yes") as connection:
+        connection.create_session().create_producer(QUEUE).send_many(["tea"] * 5)
+        yield core_of(connection).transport
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_MESSAGES", 2), ("MAX_BYTES", 1), ("MAX_SECONDS", 0)])
+def test_count_that_reaches_a_limit_is_a_lower_bound(transport, monkeypatch, limit, value):
+    monkeypatch.setattr(depths, limit, value)
+    found = depths.QueueDepths(transport, lambda *_: None, SYSTEM_CLOCK).get(QUEUE, None)
+    assert found.messages_current is None
+    assert 1 <= found.messages_at_least <= 5
+
+
+@pytest.mark.parametrize(("answer", "ttl", "depth", "calls"), [(7, 3600, 7, 1), (7, 0, 7, 2), (None, 0, 5, 1)])
+def test_answer_is_cached_and_a_client_without_one_is_not_asked_again(transport, monkeypatch, answer, ttl, depth, calls):
+    monkeypatch.setattr(depths, "CACHE_TTL", ttl)
+    queues = depths.QueueDepths(transport, inquire := Mock(return_value=answer), SYSTEM_CLOCK)
+    assert [queues.get(QUEUE, None).messages_current for _ in range(2)] == [depth] * 2
+    assert inquire.call_count == calls
+
+
+@pytest.mark.parametrize(("error", "calls"), [(ConfigurationError, 1), (InvalidDestinationError, 2)])
+def test_missing_right_is_not_retried_but_a_missing_queue_is(transport, monkeypatch, error, calls):
+    monkeypatch.setattr(depths, "CACHE_TTL", 0)
+    queues = depths.QueueDepths(transport, inquire := Mock(side_effect=error("refused")), SYSTEM_CLOCK)
+    for _ in range(2):
+        with pytest.raises(error):
+            queues.get(QUEUE, None)
+    assert inquire.call_count == calls
