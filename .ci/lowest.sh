@@ -34,7 +34,7 @@ with open("pyproject.toml", "rb") as file:
 
 cmp --silent pyproject.toml "$venv/pyproject.toml" || (install)
 
-folders=(tests/{cli,contrib,examples,exporters,history,outbox,selector,trigger/declaration,web,worker})
+folders=(tests/{cli,contrib,decoders,examples,exporters,history,outbox,selector,trigger/declaration,web,worker})
 # Parts of the names of test files and tests.
 selection=(
     # lark
@@ -46,6 +46,8 @@ selection=(
     test_server.py test_mount.py test_frameworks.py test_metrics.py test_tracing.py
     # jmespath, pydantic and msgspec
     test_order_by_expressions.py test_typed_bodies.py
+    # javaobj-py3 and pydantic-xml
+    test_java_object.py test_xml_bodies.py
     # Redis
     test_error_classification.py test_compact.py
     # psycopg, PyMySQL and SQLAlchemy

@@ -1,7 +1,7 @@
 """Book XML orders and follow prices. jmsclient.toml holds all settings; see README.md."""
 
 from pathlib import Path
-from xml.etree import ElementTree
+from xml.etree.ElementTree import Element
 
 from jmsclient import Delivery, ResolverRequest, Status, Worker
 
@@ -12,13 +12,11 @@ worker = Worker()
 
 
 @worker.trigger("orders")
-def book(xml: str, delivery: Delivery) -> None:
-    order = ElementTree.fromstring(xml)
+def book(order: Element, delivery: Delivery) -> None:
     number = str(delivery.message.properties["OrderNo"])
     with LEDGER.open("a", encoding="utf-8") as ledger:
         print(number, order.findtext("quantity"), order.findtext("article"), file=ledger)
-    confirmation = ElementTree.Element("booked", order=number)
-    delivery.reply(ElementTree.tostring(confirmation, encoding="unicode"))
+    delivery.reply(Element("booked", order=number))
 
 
 def was_booked(request: ResolverRequest) -> Status:
@@ -31,7 +29,6 @@ def was_booked(request: ResolverRequest) -> Status:
 
 
 @worker.trigger("prices")
-def follow(xml: str) -> None:
-    price = ElementTree.fromstring(xml)
+def follow(price: Element) -> None:
     cents_by_article[price.attrib["article"]] = int(price.attrib["cents"])
     print("price of", price.attrib["article"], "is", price.attrib["cents"], flush=True)

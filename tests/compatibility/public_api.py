@@ -28,7 +28,7 @@ ROOT = Path(jmsclient.__file__).parents[1]
 LIST = Path(__file__).with_suffix(".txt")
 INVENTORY = ROOT / "docs/_build/html/objects.inv"
 SUBMODULES = """
-    aio buffer cli.main clock content destination envelope errors events exporters.journal exporters.opentelemetry
+    aio buffer cli.main clock content decoders destination envelope errors events exporters.journal exporters.opentelemetry
     exporters.prometheus exporters.scraping exporters.tracing history history.entries history.sql_tables message options outbox
     selector testing testing.conformance transport.administration transport.capabilities transport.contract transport.openings
     transport.probe transport.registry trigger.delivery trigger.running waits worker worker.shutdown

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.docs import ROOT
 
-PACKAGES = ["jmsclient", "jmsclient.aio", "jmsclient.history", "jmsclient.outbox", "jmsclient.testing"]
+PACKAGES = ["jmsclient", "jmsclient.aio", "jmsclient.decoders", "jmsclient.history", "jmsclient.outbox", "jmsclient.testing"]
 DIRECTIVE = re.compile(r"^\.\. ([\w:]+):: ([\w.]+)(\(\))?\n(?:   :members:(.*\n(?:      .*\n)*))?", re.MULTILINE)
 INTERNAL = re.compile(
     r"\b(?:(?:RA|TR|IF|DO|OP)-\d+|T\d\d?|[A-Z]0\d|JMS? \d+\.\d+)\b|rules\.md|docs/contributing/rules|not for applications"

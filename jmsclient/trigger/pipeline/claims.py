@@ -21,7 +21,7 @@ from jmsclient.message import Content, Message
 from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.declaration.keys import key_function, may_compute_key
+from jmsclient.trigger.declaration.keys import may_compute_key
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
@@ -71,9 +71,7 @@ class ClaimBatcher:
         """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
         if declaration.has_stream_subscription:  # a redelivery without an entry is not New (TR-30)
             self._max_deliveries = min(1, self._max_deliveries)
-        self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
-        if self._id_from is not None and callable(declaration.id_from):
-            self._id_from = declaration.context.isolate(self._id_from)
+        self._id_from = declaration.id_function()
         body_check = declaration.options.body_check
         self._body_check = declaration.context.isolate(body_check) if callable(body_check) else body_check
         self._checks_message_ids = body_check is None
@@ -106,7 +104,7 @@ class ClaimBatcher:
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:
-                key = history_id(content) if self._id_from is None else self._business_key(content, delivery_count)
+                key = history_id(content) if self._id_from is None else self._business_key(content, arrival)
             except MessageFormatError as error:
                 item = WorkItem(arrival, message, None, None, new_token())
                 policy = self._duplicate_policy.failure_policy
@@ -154,14 +152,14 @@ class ClaimBatcher:
         self._policy_runner.begin(item, steps)
         return True
 
-    def _business_key(self, content: Content, delivery_count: int) -> tuple[str, str]:
+    def _business_key(self, content: Content, arrival: Arrival) -> tuple[str, str]:
         """Return the history id that `id_from` gives a message, and the id source "key". Raises MessageFormatError if there is no
         id.
         """
         assert self._id_from is not None
         content.properties()  # raise now if the properties are unreadable, because later steps assume that they can be read
         try:
-            key = self._id_from(Message.received(content, delivery_count))
+            key = self._id_from(Message.received(content, arrival.delivery_count, None, arrival))
         except MessageFormatError:
             raise
         except BaseException as error:
@@ -176,7 +174,7 @@ class ClaimBatcher:
     def _set_earlier_key(self, item: WorkItem, earlier: Content) -> None:
         """Record the key of the message's `earlier` reading, if that reading has a key and the key differs."""
         try:
-            key = history_id(earlier) if self._id_from is None else self._business_key(earlier, item.arrival.delivery_count)
+            key = history_id(earlier) if self._id_from is None else self._business_key(earlier, item.arrival)
         except MessageFormatError:
             return
         if key not in (None, (item.id, item.source)):
