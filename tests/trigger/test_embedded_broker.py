@@ -125,7 +125,7 @@ def test_history_inhibits_read_ahead() -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_failed_taken_message_is_reported_as_lost(events: list[Event]) -> None:
+def test_failed_taken_message_is_dead_lettered_instead_of_redelivered(events: list[Event]) -> None:
     worker = Worker()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES", on_error="redeliver")
@@ -135,7 +135,7 @@ def test_failed_taken_message_is_reported_as_lost(events: list[Event]) -> None:
     with TestBroker(worker) as broker:
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send("1")
-        wait_until(lambda: any(event.name == "taken_message_gone" for event in events))
+        wait_until(lambda: any(event.name == "dead_lettered" for event in events))
         assert broker.messages(Q) == []
 
 

@@ -106,14 +106,14 @@ def test_history_outage_is_reported_once_for_all_lanes(
             backend.deliver(Q, str(number))
             wait_until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
         wait_until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
-        affected_lanes = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.deadlines()]
+        affected_lanes = [lane for lane in trigger._lanes if lane.pipeline._parts.history.deadlines()]
         assert len(affected_lanes) >= 2
         assert (trigger.state == "suspended") is (policy == "suspend")
         history.failing_command = None
         wait_until(lambda: clock.waiters >= len(affected_lanes))
         clock.advance(1.0)
         wait_until(lambda: trigger.counters["completed"] == LANES)
-        wait_until(lambda: not any(lane.pipeline._parts.outage.deadlines() for lane in trigger._lanes))
+        wait_until(lambda: not any(lane.pipeline._parts.history.deadlines() for lane in trigger._lanes))
         wait_until(lambda: trigger.state == "enabled")  # each lane resumes on its own thread
     assert [event.name for event in events if event.name in names] == list(names)
 

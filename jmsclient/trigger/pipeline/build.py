@@ -133,6 +133,7 @@ def build_pipeline(
         ready=ready,
         sends=sends,
         can_delay=lambda: capabilities().delayed_release,
+        put_back=suspension.put_back,
     )
     claim_batcher = ClaimBatcher(
         context,
@@ -144,7 +145,7 @@ def build_pipeline(
         policy_runner=policy_runner,
         start=ready.extend,
     )
-    outage = HistoryOutage(
+    history = HistoryOutage(
         context, in_flight, settlements, completions, history_status, suspension, policy_runner, on_refused=claim_batcher.refused
     )
     crash_guard = None
@@ -167,7 +168,9 @@ def build_pipeline(
         deferred=deferred,
         policy_runner=policy_runner,
         failure_policy=failure_policy,
+        disposal=duplicate_policy.disposal,
         transaction=transaction,
+        suspension=suspension,
         wind_down=WindDown(context, in_flight, deferred, suspension, durations),
         capabilities=capabilities,
     )
@@ -202,7 +205,7 @@ def build_pipeline(
         admission=admission,
         claim_batcher=claim_batcher,
         history_status=history_status,
-        outage=outage,
+        history=history,
         ready=ready,
         before_calls=source.before_calls,
         batch_order=batch_order,

@@ -159,6 +159,8 @@ class HistoryOutage:
         for item in list(self._in_flight.running.values()):
             if not item.claimed or item.renew_at is not None or item.parked is not None or item.call.state is UNCONFIRMED:
                 continue
+            if item.is_taken and not self._declaration.transacted and item.call.state is not SUCCEEDED:
+                continue  # a release would lose it
             if self._write_deadlines.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
                 continue
             if item.call.state is SUCCEEDED:

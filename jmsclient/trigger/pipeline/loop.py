@@ -62,7 +62,8 @@ class PipelineParts:
     admission: AdmissionControl
     claim_batcher: ClaimBatcher
     history_status: HistoryStatus
-    outage: HistoryOutage
+    history: HistoryOutage
+    """Sends each iteration's commands to the history, and takes over if that fails."""
     ready: list[WorkItem | ResolverCall]
     """The calls to start at the end of this iteration."""
     before_calls: Callable[[Sequence[WorkItem | ResolverCall]], None] | None
@@ -182,7 +183,7 @@ class Pipeline:
     @property
     def is_idle(self) -> bool:
         """Whether the pipeline holds no message and has nothing to write to the history."""
-        return not (self._parts.intake.buffered or self.is_occupied or self._parts.outage.deadlines())
+        return not (self._parts.intake.buffered or self.is_occupied or self._parts.history.deadlines())
 
     @property
     def alive(self) -> bool:
@@ -293,7 +294,7 @@ class Pipeline:
         parts = self._parts
         parts.lane_group.duplicate_waiters.remove_lane(parts.in_flight.running)
         parts.lane_group.suspended.forget(parts.suspension)
-        parts.lane_group.outages.forget(parts.outage)
+        parts.lane_group.outages.forget(parts.history)
 
     # -- the loop, under the pipeline lock --------------------------------------------------------------------------
 
@@ -311,7 +312,7 @@ class Pipeline:
                     return False
             if not self._is_finished:
                 if parts.shutdown.roll_back_waiting_call():
-                    parts.outage.exchange(self._clock.monotonic())
+                    parts.history.exchange(self._clock.monotonic())
                 parts.settlements.settle()
         except BaseException as error:  # noqa: BLE001  kept in `error`, which stop() reports
             self._record_failure(error)
@@ -340,7 +341,7 @@ class Pipeline:
         if parts.crash_guard is not None:
             parts.crash_guard.update()
         admission.take(now)
-        parts.outage.exchange(now)
+        parts.history.exchange(now)
         if parts.batch_order is not None:
             parts.batch_order.restrict(parts.ready)
         if parts.crash_guard is not None:
@@ -380,7 +381,7 @@ class Pipeline:
             now = self._clock.monotonic()
             parts.shutdown.tick()
             self._run_due(now)
-            parts.outage.exchange(now)
+            parts.history.exchange(now)
             parts.settlements.settle()
             if parts.shutdown.has_ended():
                 self._finish()
@@ -406,7 +407,7 @@ class Pipeline:
     def _time_until_due(self) -> float | None:
         """Return the seconds until the next timer, or None if there is none."""
         # Every iteration checks for a stop and calls the history, so these two parts have deadlines but need no timer.
-        deadlines = self._parts.shutdown.deadlines() + self._parts.outage.deadlines()
+        deadlines = self._parts.shutdown.deadlines() + self._parts.history.deadlines()
         for timer in self._timers:
             deadlines += timer.deadlines()
         return max(0.0, min(deadlines) - self._clock.monotonic()) if deadlines else None
@@ -448,7 +449,7 @@ class Pipeline:
         if parts.sends:
             parts.sends.withdraw(force=True)
             parts.results.collect_sends()
-            parts.outage.exchange(self._clock.monotonic())
+            parts.history.exchange(self._clock.monotonic())
 
     def _record_failure(self, error: BaseException) -> None:
         self.error = error
@@ -464,7 +465,7 @@ class Pipeline:
         parts = self._parts
         parts.dead_letters.stop()
         parts.sends.withdraw(force=True)
-        parts.outage.close()
+        parts.history.close()
         parts.shutdown.release_all(parts.ready)
         if parts.waker.watchdog is not None:
             parts.waker.watchdog.remove(self._watchdog_step)

@@ -49,6 +49,7 @@ class PolicyRunner:
     """Drives one lane's policy generators.
 
     Handler and resolver calls are added to `ready`. `can_delay` returns whether the broker can delay a redelivery.
+    `put_back` returns a taken message to the buffer.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class PolicyRunner:
         ready: list[WorkItem | ResolverCall],
         sends: PendingSends,
         can_delay: Callable[[], bool],
+        put_back: Callable[[Arrival], None],
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -84,6 +86,7 @@ class PolicyRunner:
         self._ready = ready
         self._sends = sends
         self._can_delay = can_delay
+        self._put_back = put_back
         self._resolver_timeout = context.declaration.options.resolver_timeout
         self._one_at_a_time = context.declaration.window == 1
         self._waits: dict[WorkItem, tuple[float, Wait]] = {}
@@ -158,7 +161,9 @@ class PolicyRunner:
                 call = ResolverCall(item, request, self._clock.monotonic())
                 self._resolver_deadlines[call] = call.started + self._resolver_timeout
                 self._ready.append(call)
+                item.restore_message()  # the resolver keeps the former object, and may change it even after its timeout
             case SendCopy(destination=destination, properties=properties):
+                item.restore_message()
                 self._dead_letters.send(destination, messages(item.message), properties, lambda error: self._resume(item, error))
             case Wait(interruptible=True) if self._stop_flags.stopping:
                 self._resume(item, False)
@@ -209,7 +214,7 @@ class PolicyRunner:
                 self._settlements.mark_settled(item)
             case FinalAction.PUT_BACK:
                 self._in_flight.untrack(item)
-                self._intake.put_back([item.arrival])
+                self._put_back(item.arrival)
             case FinalAction.LEASE_LOST:
                 self._completions.lease_lost(item)
             case MarkCompleted(outcome=outcome):

@@ -113,6 +113,7 @@ class CallResults:
     def _fail(self, item: WorkItem) -> None:
         call = item.call
         assert call.error is not None
+        item.restore_message()
         if call.state is CANCELLED:
             self._shutdown.release_cancelled(item)
         elif call.state is FAILED and call.failed_in is CallPhase.HANDLER and is_from_stopped_subprocess(call.error):

@@ -9,6 +9,7 @@ Rules: TR-61, TR-66.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
@@ -25,9 +26,11 @@ from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.sends import PendingSends
+from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE, Suspension
 from jmsclient.trigger.pipeline.wind_down import WindDown
+from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
-from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, CallPhase, SharedCallRecord
+from jmsclient.trigger.state.call_record import CANCELLED, RETURNED, RUNNING, SENDING, SUCCEEDED, CallPhase, SharedCallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.effects import PolicySteps, Redeliver, Wait
@@ -45,8 +48,9 @@ STOPPED_WAITING_TEXT = "the trigger stopped waiting for the broker before the co
 class TriggerReport:
     """The outcome of a trigger's messages when it stopped.
 
-    `unfinished` counts the messages whose handlers outlasted the grace period. These are not acknowledged, and will be redelivered.
-    `cut_short` is whether the grace period ended before all read-ahead messages had run.
+    `unfinished` counts the messages whose handlers or outcomes outlasted the grace period. The broker redelivers them, unless they
+    were read ahead. `discarded` counts the other read-ahead messages that were neither handled nor stored. `cut_short` is whether
+    that happened for another reason than DELIVER_CURRENT.
     """
 
     trigger: str
@@ -84,7 +88,9 @@ class Shutdown:
         deferred: DeferredMessages,
         policy_runner: PolicyRunner,
         failure_policy: FailurePolicy,
+        disposal: Disposal,
         transaction: HandlerTransaction | None,
+        suspension: Suspension,
         wind_down: WindDown,
         capabilities: Callable[[], Capabilities],
     ) -> None:
@@ -104,6 +110,9 @@ class Shutdown:
         self._policy_runner = policy_runner
         self._failure_policy = failure_policy
         self._transaction = transaction
+        self._disposal = disposal
+        self._suspension = suspension
+        self._delivers_all = context.declaration.destination.read_ahead_close_policy is not ReadAheadClosePolicy.DELIVER_CURRENT
         self._wind_down = wind_down
         self._capabilities = capabilities
         self._winds_down = False
@@ -114,10 +123,12 @@ class Shutdown:
         """Signalled when all messages have been released to the broker. A handler may still be running."""
         self._deadline: float | None = None
         self._has_default_grace = False
+        self._extended_until = -math.inf
         self._detaches = False
         self._cancelled_at: float | None = None
         self._late_arrivals: list[Arrival] = []
         self._finished_before = 0
+        self._lost_before = 0
         self._released = 0
         self._discarded = 0
         self._unfinished = 0
@@ -128,14 +139,14 @@ class Shutdown:
     def request(self, deadline: float | None, *, default_grace: bool = False, detach: bool = False) -> None:
         """Request a stop, with a grace period that ends at `deadline`.
 
-        `default_grace` means that the grace period is extended while taken messages remain. With `detach`, running handlers
-        continue after the grace period.
+        `default_grace` means that the grace period is extended while taken messages have to run. With `detach`, running
+        handlers continue after the grace period.
         """
         self._detaches = detach
         if not self.requested:
             self._requested_at = self._clock.monotonic()
-        if self._deadline is None or (deadline is not None and deadline < self._deadline):
-            self._deadline = deadline
+            self._lost_before = self._settlements.lost
+        self._deadline = min((end for end in (self._grace_ends_at, deadline) if end is not None), default=None)
         self._has_default_grace = default_grace and (self._has_default_grace or not self.requested)
         self.requested = True
         self._demand.pause(Pause.STOP)
@@ -148,13 +159,14 @@ class Shutdown:
     def report(self) -> TriggerReport:
         """Close the receiver if it is still open, and return the stop's report."""
         self._close_intake()
+        lost = self._settlements.lost - self._lost_before
         return TriggerReport(
             trigger=self._declaration.name,
             finished=self._in_flight.finished - self._finished_before,
             released=self._released,
-            discarded=self._discarded,
+            discarded=self._discarded + lost,
             unfinished=len(self._in_flight.running) + self._unfinished,
-            cut_short=self._cut_short,
+            cut_short=self._cut_short or lost > 0,
         )
 
     # -- in the pipeline's loop -------------------------------------------------------------------------------------
@@ -177,10 +189,11 @@ class Shutdown:
                 return
             self._wind_down.end(deadline)
         self._stop_flags.stopping = True
+        self._stop_flags.skips_retries = RETRY_FAILURE in self._suspension
         self._policy_runner.interrupt()
         self._released += len(self._deferred) + self._demand.drain_and_release()
         self._settlements.release_unstarted(self._deferred.take_all())
-        if self._declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
+        if not self._delivers_all:
             self._discarded += self._intake.discard_taken()
         elif taken_count := self._intake.buffered_taken:
             self._warn_of_taken_messages(taken_count)
@@ -189,7 +202,7 @@ class Shutdown:
         """Return the end of the grace period if the stop is in its `WindDown` phase, or else None."""
         if not self._winds_down or self._stop_flags.stopping:
             return None
-        return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
+        return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._grace_ends_at
 
     def filter_taken(self, arrivals: list[Arrival]) -> list[Arrival]:
         """Return the arrivals that read ahead has already acknowledged, which run even during a stop.
@@ -224,11 +237,15 @@ class Shutdown:
             return [self._cancelled_at + CLEANUP_TIMEOUT]
         if (deadline := self._wind_down_deadline()) is not None:
             return [self._wind_down.ends_at(deadline)]
-        return [self._deadline] if self.requested and self._deadline is not None else []
+        return [ends_at] if self.requested and (ends_at := self._grace_ends_at) is not None else []
 
     def release_cancelled(self, item: WorkItem) -> None:
         """Release a message whose handler or resolver was cancelled at the end of the grace period or by the application."""
-        if self.requested:
+        rolls_back = self._declaration.same_transaction and item.call.state is CANCELLED
+        if self._disposal.is_only_copy(item) and not rolls_back and not self.grace_is_over:
+            self._policy_runner.begin(item, self._disposal.store_in_doubt(item, "abandoned"))
+            return
+        if self.requested and (rolls_back or not self._disposal.is_only_copy(item)):  # a lost message counts as discarded
             self._unfinished += 1
         transaction, phase = self._transaction, item.call.failed_in
         if transaction is not None and (phase is CallPhase.SEND or (phase is CallPhase.HANDLER and transaction.is_disconnected())):
@@ -236,7 +253,7 @@ class Shutdown:
             return
         cause = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._log.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
-        if self._declaration.same_transaction and item.call.state is CANCELLED:
+        if rolls_back:
             self._policy_runner.begin(item, self._failure_policy.history_policy.cancelled(item))
         else:
             self._settlements.release(item, RETRY)
@@ -287,7 +304,8 @@ class Shutdown:
         try:
             self._settlements.settle()
             # List the taken messages first, because the release below marks the other messages as settled too.
-            taken = self._taken_in_flight()
+            taken = [item.arrival for item in self._taken_in_flight() if item.call.state is not SUCCEEDED]
+            self._settlements.lost += sum(map(self._disposal.is_only_copy, self._claim_batcher.waiting.values()))
             unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
             unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]
             unstarted += self._deferred.take_all() + self._late_arrivals
@@ -306,22 +324,25 @@ class Shutdown:
         """Whether the grace period has ended. The loop then only collects finished handlers and starts no new ones."""
         return self._cancelled_at is not None
 
-    def _is_past_deadline(self) -> bool:
-        """Return whether the grace period is over. A default grace period is extended while taken messages remain."""
-        now = self._clock.monotonic()
-        if self._deadline is None or now < self._deadline:
-            return False
-        if self._has_default_grace and (self._intake.buffered_taken or self._taken_in_flight()):
-            self._deadline = now + DEFAULT_GRACE
-            return False
-        return True
+    @property
+    def _grace_ends_at(self) -> float | None:
+        deadline = self._deadline
+        return max(deadline, self._extended_until) if self._has_default_grace and deadline is not None else deadline
 
-    def _taken_in_flight(self) -> list[Arrival]:
+    def _is_past_deadline(self) -> bool:
+        """Return whether the grace period is over. Under DELIVER_ALL, a default one counts from the last taken message's run."""
+        now = self._clock.monotonic()
+        may_extend = self._has_default_grace and self._delivers_all and not self.grace_is_over
+        if may_extend and (any(map(_has_to_run, self._taken_in_flight())) or self._intake.buffered_taken):
+            self._extended_until = now + DEFAULT_GRACE
+        return (ends_at := self._grace_ends_at) is not None and now >= ends_at
+
+    def _taken_in_flight(self) -> list[WorkItem]:
         """Return the taken messages that have left the buffer and are unfinished. The broker cannot redeliver these."""
         if self._declaration.transacted:  # a transacted lane has no read ahead, and its settled messages belong to a transaction
             return []
         items = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
-        return [item.arrival for item in items if item.is_taken and item.parked is None]
+        return [item for item in items if item.is_taken and item.parked is None]
 
     def _cancel_after_grace(self, now: float) -> bool:
         """Cancel the async handlers, and allow them `CLEANUP_TIMEOUT` seconds to finish. Return True when the wait is over."""
@@ -363,3 +384,11 @@ class Shutdown:
             f"broker cannot redeliver; {hint}"
         )
         emit("trigger", "taken_left", text, level=logging.WARNING, trigger=name, count=count)
+
+
+def _has_to_run(item: WorkItem) -> bool:
+    """Return whether a message's handler is running or may still run, so that more is left than to send or store its outcome."""
+    if item.call.state in (RUNNING, RETURNED):
+        return True
+    has_ended_lease = item.claimed and item.renew_at is None
+    return not (item.call.state in (SUCCEEDED, SENDING) or item.dead_lettering or item.parking or has_ended_lease)

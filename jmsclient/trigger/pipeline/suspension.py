@@ -22,6 +22,7 @@ from jmsclient.errors import describe_error
 from jmsclient.events import emit
 from jmsclient.system.fork import call_contained
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.lane_group import LaneGroup
@@ -40,6 +41,8 @@ class Suspension:
         self.lane_group = lane_group
         self._name = context.declaration.name
         self._reasons: list[str] = []
+        self._put_back: list[Arrival] = []
+        """The taken messages that have returned to the buffer during this suspension."""
 
     def __bool__(self) -> bool:
         return bool(self._reasons)
@@ -104,11 +107,18 @@ class Suspension:
         else:
             self._demand.drain_and_release()
 
+    def put_back(self, arrival: Arrival) -> None:
+        """Return a taken message to the head of the buffer, but behind those that this suspension has already returned."""
+        earlier = self._intake.take_selected(self._put_back) if self._put_back else []
+        self._intake.put_back([*earlier, arrival])
+        self._put_back = [*earlier, arrival] if self.blocks_buffer else []
+
     def end(self, reason: str, text: str, *, actor: str) -> None:
         """Remove a reason for the suspension, which ends with the last one."""
         if reason not in self._reasons:
             return
         self._reasons.remove(reason)
+        self._put_back = []
         if self.lane_group.suspended.end(reason, self):
             emit(
                 "trigger",

@@ -9,7 +9,7 @@ import logging
 import re
 from collections.abc import Callable, Generator
 from dataclasses import replace
-from typing import Any
+from typing import Any, Literal
 
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, Queue, Topic, display_name
@@ -129,7 +129,9 @@ class Disposal:
         """
         _keep_failed_run(item)
         if self.consumes_error_destination and item.parked is None:
-            return (yield from self.redeliver(item, error, delay_after_failures(item.arrival.delivery_count), reason))
+            if not self.is_only_copy(item) or self._can_park(item):
+                return (yield from self.redeliver(item, error, delay_after_failures(item.arrival.delivery_count), reason))
+            yield Wait(SEND_RETRY_DELAY, interruptible=True)  # the dead letter comes straight back to this trigger
         destinations = self._destinations
         if self._loop_has_ended(item):
             self._emit("delivery_limit", item, logging.ERROR, "has reached the delivery limit in a retry loop, and leaves the loop")
@@ -157,6 +159,8 @@ class Disposal:
         Its history entry stays unchanged, because the message has not failed (TR-34).
         """
         _keep_failed_run(item)
+        if self.consumes_error_destination and self.is_only_copy(item) and self._can_park(item):
+            return (yield from self.park(item, reason))
         reason = IN_DOUBT + reason
         if self.consumes_error_destination:
             return Redeliver(replace(RETRY, reason=reason), delay_after_failures(item.arrival.delivery_count), in_order=True)
@@ -180,7 +184,7 @@ class Disposal:
         self, item: WorkItem, reason: str, error: BaseException | None = None, refusal: JmsClientError | None = None
     ) -> PolicySteps:
         """Reject the message so that the broker dead-letters it, or else park it, because no queue accepts its dead letter."""
-        if item.parked is None and self._may_reject():
+        if item.parked is None and self._may_reject() and not self.is_only_copy(item):
             yield from self.release(item, State.FAILED)
             return self._reject(item, reason, error)
         if item.parked is not None or self._declaration.durable:
@@ -195,6 +199,9 @@ class Disposal:
                     item, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", properties=properties
                 )
             )
+        if self.is_only_copy(item):
+            yield from self.release(item, State.RETRYING)
+            return Redeliver(replace(RETRY, reason=f"{reason}, and the trigger has no error_destination"))
         return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
 
     def _may_reject(self) -> bool:
@@ -223,14 +230,15 @@ class Disposal:
             addresses = " or ".join(map(display_name, destinations))
             text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a send succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
-            if self._stop_flags.stopping:
+            outlasts_stop = self.is_only_copy(item) and not _is_permanent(refusal)
+            if self._stop_flags.stopping and not outlasts_stop:
                 return Redeliver(outcome_at_stop)
             will_be_redelivered = (
                 isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
             )
             if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the send
                 return Redeliver(RETRY)
-            if not (yield Wait(delay, interruptible=True)) or (self._stop_flags.detached and not is_taken):
+            if not (yield Wait(delay, interruptible=not outlasts_stop)) or (self._stop_flags.detached and not is_taken):
                 return Redeliver(outcome_at_stop)
             delay = next_delay(delay, SEND_RETRY_DELAY, MAX_SEND_DELAY)
         return None
@@ -330,7 +338,9 @@ class Disposal:
         envelope = item.parked.envelope if item.parked is not None else self._envelope_to_park(item.arrival.content, properties)
         if outgoing is not None:
             envelope = with_outgoing(envelope, item.source, outgoing, item.call.predecessor)
+        item.parking = True
         reply: Reply = yield QueryHistory(self._context.commands.park(item, reason, envelope))
+        item.parking = False
         if reply.done:
             self._counters.parked += 1
             self._report_parked(item, reason)
@@ -348,6 +358,29 @@ class Disposal:
             return envelope
         return with_source(envelope, self._declaration.destination, join)
 
+    # -- messages that read ahead has taken from the broker (RA-16) ----------------------------------------------------
+
+    def is_only_copy(self, item: WorkItem) -> bool:
+        """Return whether a release would lose the message, because neither the broker nor the history has it."""
+        return item.is_taken and item.parked is None and not self._declaration.transacted
+
+    @property
+    def storing_policy(self) -> Literal["park", "dead_letter"]:
+        """The In Doubt policy for a message that may be neither run nor released."""
+        return "park" if self._declaration.durable else "dead_letter"
+
+    def store_in_doubt(self, item: WorkItem, reason: str) -> PolicySteps:
+        """Park or dead-letter a taken message that may have run."""
+        self._counters.in_doubt += 1
+        self.report_in_doubt(item, reason, self.storing_policy)
+        return (yield from self.park(item, reason) if self._can_park(item) else self.dead_letter_in_doubt(item, reason))
+
+    def _store_failed(self, item: WorkItem, reason: str, error: BaseException | None) -> PolicySteps:
+        return self.park(item, "failed") if self._can_park(item) else self.dead_letter(item, reason, error)
+
+    def _can_park(self, item: WorkItem) -> bool:
+        return self._declaration.durable and not item.unparkable
+
     # -- release to the broker (TR-46) ---------------------------------------------------------------------------------
 
     def redeliver(
@@ -356,8 +389,10 @@ class Disposal:
         """Release the message for redelivery after `wait` seconds. The redelivery is New, whatever its delivery count (TR-46).
 
         The release raises the delivery count even if no handler saw the message, because an unreadable message would otherwise be
-        redelivered forever.
+        redelivered forever. A taken message is parked or dead-lettered instead.
         """
+        if self.is_only_copy(item):
+            return (yield from self._store_failed(item, reason, error))
         if self._stop_flags.stopping:
             return (yield from self.postpone(item))
         # Dead-letter the message now, because at its own delivery limit the broker would only send it through the dead letter
@@ -380,7 +415,20 @@ class Disposal:
         return (yield from self.park(item, "not_committed"))
 
     def postpone(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
-        """Release the message because the trigger is stopping or suspended. The redelivery is New, and counts against no limit."""
+        """Release the message because the trigger is stopping or suspended. The redelivery is New, and counts against no limit.
+
+        A taken message returns to the buffer instead. During a stop, it is parked or dead-lettered.
+        """
+        if self.is_only_copy(item):
+            if not self._stop_flags.stopping:
+                yield from self.release(item, State.RETRYING)
+            if not self._stop_flags.stopping:  # a stop may have begun during the write
+                return FinalAction.PUT_BACK
+            if error is not None:
+                self._counters.failed += 1
+                text = f"failed: {type(error).__name__}: {describe_error(error)}; the stopping trigger does not retry it"
+                self._emit("handler_failed", item, logging.ERROR, text, error=error, at=frames_of(error))
+            return (yield from self._store_failed(item, "handler_failed", error))
         yield from self.release(item, State.RETRYING)
         return Redeliver(RELEASE if error is None else replace(RELEASE, reason=type(error).__name__))
 

@@ -255,7 +255,7 @@ class DuplicatePolicy:
             self._in_flight.replacing -= 1
         if refusal is None:
             return FinalAction.REPLACED  # acknowledge at once, because a crash in the copy's handler would redeliver the original
-        if is_outage(refusal) or is_backpressure(refusal):
+        if (is_outage(refusal) or is_backpressure(refusal)) and not self.disposal.is_only_copy(item):
             return Redeliver(RELEASE, SEND_RETRY_DELAY)
         if isinstance(decision, AskResolver):
             return (yield from self._resolve(item, decision))
@@ -381,7 +381,11 @@ class DuplicatePolicy:
         decision = self._resolver_decision(item, pending_decision, call)
         if isinstance(call.error, TransientError) and self._declaration.on_retry_failure == "suspend":
             self._suspend(describe_error(call.error))
-            return Redeliver(RELEASE)
+            if not self.disposal.is_only_copy(item):
+                return Redeliver(RELEASE)
+            if self._context.stop_flags.stopping:
+                return (yield from self.disposal.store_in_doubt(item, "resolver_failed"))
+            return FinalAction.PUT_BACK
         if isinstance(decision, New) and (item.entry is not None or pending_decision.reason == "history_lost"):
             item.resolved = True
             decided = item.parked is not None
@@ -440,6 +444,8 @@ class DuplicatePolicy:
         # A message of a join cannot run alone, and its join set already has another message from the same destination.
         if policy == "run" and reason == "join_taken":
             policy = "park"
+        if policy == "redeliver" and self.disposal.is_only_copy(item):
+            policy = self.disposal.storing_policy
         if reason != "parked":
             self._counters.in_doubt += 1
             self.disposal.report_in_doubt(item, reason, policy)

@@ -74,7 +74,10 @@ class FailurePolicy:
         elif isinstance(error, SendInDoubtError):
             steps = self.send_policy.unconfirmed(item, error)
         elif self._is_retryable(error) and (self._retries_left(item) or declaration.on_retry_failure == "suspend"):
-            return (yield from self._retry(item, error))
+            action = yield from self._retry(item, error)
+            if action is FinalAction.ACCEPT or isinstance(action, MarkCompleted):  # a stop has stored a taken message
+                self._in_flight.finished += 1
+            return action
         else:
             steps = self.failed(item, error)
         self._in_flight.finished += 1
@@ -87,7 +90,7 @@ class FailurePolicy:
         failure = self._in_flight.failures.record(item.arrival, error)
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
         # Log a repeated error at a lower level only if the message will be redelivered.
-        level = DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
+        level = DETAIL_LEVEL if is_redelivered and not failure.is_new and not self._disposal.is_only_copy(item) else logging.ERROR
         text = f"failed: {type(error).__name__}: {describe_error(error)}".removesuffix(": ") + self._explain_no_retry(item, error)
         traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traceback_error, at=frames_of(error))
@@ -135,7 +138,7 @@ class FailurePolicy:
         """
         policy = self._declaration.policy
         if item.parked is not None or policy in ("run", "redeliver"):
-            policy = "park" if self._declaration.durable else "dead_letter"
+            policy = self._disposal.storing_policy
         self._counters.in_doubt += 1
         self._disposal.report_in_doubt(item, "timeout", policy, logging.ERROR, error)
         if policy == "park":
@@ -183,12 +186,14 @@ class FailurePolicy:
         declaration = self._declaration
         retry = declaration.retry
         if retry is None or not self._retries_left(item):
-            if not self._stop_flags.stopping:
+            if self._stop_flags.stopping:
+                self._stop_flags.skips_retries = True
+            else:
                 report_failure(declaration.name, item, error)
                 self._suspend(describe_error(error))
             return (yield from self._disposal.postpone(item, error))
         redeliverable = self._is_redeliverable(item)
-        if self._stop_flags.stopping and redeliverable:
+        if self._stop_flags.stopping and (redeliverable or self._stop_flags.skips_retries):
             return (yield from self._disposal.postpone(item, error))
         requested_delay = _requested_delay(error)
         retry_number = item.attempt - item.earlier_runs
@@ -196,7 +201,11 @@ class FailurePolicy:
         locked_until = item.arrival.locked_until
         # Release the message instead of holding it, if the delay would use more than half of the time left until the broker's hold
         # limit (RA-15).
-        if locked_until is not None and redeliverable and delay > (locked_until - self._clock.monotonic()) / 2:
+        if (
+            locked_until is not None
+            and not self._disposal.is_only_copy(item)
+            and delay > (locked_until - self._clock.monotonic()) / 2
+        ):
             text = (
                 f"failed ({describe_error(error) or type(error).__name__}): it will be redelivered in {delay:g} s, "
                 f"because the broker does not "
@@ -243,9 +252,9 @@ class FailurePolicy:
         item.token = self._in_flight.duplicate_waiters.new_token()
 
     def _is_redeliverable(self, item: WorkItem) -> bool:
-        """Return whether a stop may release the message.
+        """Return whether a stop ends the message's retries.
 
-        Return False for a taken message, which the broker no longer has, unless DELIVER_CURRENT allows discarding it (RA-16).
+        Return False for a taken message, which the broker no longer has, unless the close policy is DELIVER_CURRENT (RA-16).
         """
         policy = self._declaration.destination.read_ahead_close_policy
         return not item.is_taken or item.parked is not None or policy is ReadAheadClosePolicy.DELIVER_CURRENT

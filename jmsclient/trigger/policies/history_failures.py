@@ -94,7 +94,9 @@ class HistoryFailurePolicy:
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {describe_error(error)}"
         self._log.emit(REASON, item, logging.ERROR, text, error=error)
-        if isinstance(command, Park):  # dead-lettering could try to park the message again
+        if isinstance(command, Park) and self._disposal.is_only_copy(item) and not item.unparkable:
+            item.unparkable = True
+        elif isinstance(command, Park):  # dead-lettering could try to park the message again
             return Redeliver(RETRY, delay_after_failures(item.arrival.delivery_count), counted=True)
         return (yield from self._disposal.dead_letter(item, REASON, error))
 

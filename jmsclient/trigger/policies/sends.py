@@ -48,6 +48,8 @@ class SendPolicy:
         if item.call.is_follow_up and item.id is not None:
             item.id = stored_id(f"{item.id}#{item.token}")
         withdrawn = isinstance(error, SendWithdrawnError)
+        if (withdrawn or policy == "redeliver") and self._disposal.is_only_copy(item) and policy != "park":
+            policy = self._disposal.storing_policy
         if withdrawn and policy == "park":
             self._emit("send_postponed", item, logging.WARNING, f"ran, and the next worker sends its messages ({error})")
             outcome = yield from self._disposal.park(item, REASON, outgoing)

@@ -17,12 +17,14 @@ from jmsclient.trigger.state.stuck_calls import StuckCalls
 
 @dataclass(slots=True)
 class StopFlags:
-    """How far a lane's stop has come. Only `Shutdown` sets the flags."""
+    """How far a lane's stop has come. Only `Shutdown` sets `stopping` and `detached`."""
 
     stopping: bool = False
     """Whether the trigger is stopping, and so starts no new messages."""
     detached: bool = False
     """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
+    skips_retries: bool = False
+    """Whether failures have suspended the stopping trigger, or would have. Taken messages then get one attempt each."""
 
 
 @dataclass(frozen=True, slots=True)

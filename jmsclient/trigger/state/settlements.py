@@ -63,6 +63,8 @@ class Settlements:
         self._accepted_to_report: list[WorkItem] = []
         self._settlements: list[tuple[Arrival, Outcome]] = []
         self._after_release: list[tuple[WorkItem, Command]] = []
+        self.lost = 0
+        """The number of taken messages that were released, and so lost."""
         self.released_heads: list[Arrival] = []
         """The ordered messages that this loop iteration releases for redelivery. Later messages must not run before them."""
 
@@ -109,6 +111,7 @@ class Settlements:
             self._notify_copies(item)
         # The broker no longer has a message that was taken or pre-settled (IF-39).
         if item.is_taken and not self._context.declaration.transacted:
+            self.lost += item.parked is None
             text = f"is lost ({outcome.reason or 'its trigger is stopping'}): read ahead had already acknowledged it"
             self._log.emit(
                 "taken_message_gone",

@@ -112,6 +112,10 @@ class WorkItem:
     """Whether the claim found no entry in a store that may have lost data (TR-53)."""
     outcome: str = "done"
     """The outcome to record in the `completed` entry."""
+    parking: bool = False
+    """Whether the message waits for the history to park it."""
+    unparkable: bool = False
+    """Whether the history has refused to store the message."""
     parked: ParkedMessage | None = None
     """The parked message from which this item was restored, or None (TR-34)."""
     renew_at: float | None = None
@@ -139,6 +143,11 @@ class WorkItem:
         self.id = id
         self.source = source
         self.token = token
+
+    def restore_message(self) -> None:
+        """Replace `message` with the message as the broker delivered it, which undoes the application's changes."""
+        arrival, used = self.arrival, self.message
+        self.message = Message.received(arrival.content, arrival.delivery_count, used._acknowledge, arrival, used._keeps_origin)
 
     @property
     def is_taken(self) -> bool:

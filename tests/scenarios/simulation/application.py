@@ -6,7 +6,7 @@ from dataclasses import fields, replace
 from typing import Any
 
 from jmsclient import Message, Queue, ResolverRequest, Retry, Status, Topic, TriggerOptions, Worker
-from jmsclient.destination import ReadAheadAllowed
+from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy
 from jmsclient.worker.definition import TriggerSettings
 from tests.scenarios.simulation.handler import OUTPUTS, Handler
 from tests.scenarios.simulation.middleware import middleware_of
@@ -45,9 +45,11 @@ class Application:
 
     def declare(self, worker: Worker) -> None:
         config, settings = self.config, self._settings()
-        sources = [
-            replace(source, read_ahead_allowed=ReadAheadAllowed.YES) if config.read_ahead else source for source in self.sources
-        ]
+        read_ahead = {
+            "read_ahead_allowed": ReadAheadAllowed.YES,
+            "read_ahead_close_policy": ReadAheadClosePolicy[config.close_policy],
+        }
+        sources = [replace(source, **read_ahead) if config.read_ahead else source for source in self.sources]
         if len(sources) == 1:
             worker.trigger(sources[0], **settings)(self._handler.function())
         else:

@@ -182,6 +182,9 @@ class Handler:
             "handler done", call.runs[0].worker, *(f"{run.name} {run.outcome}" for run in call.runs), failure_mode or ""
         )
         if failure_mode == "raise":
+            for delivery in deliveries if self._config.source != "and" else ():
+                delivery.message.clear_body()  # no retry or dead letter may show this
+                delivery.message.clear_properties()
             raise ExceptionGroup("tasks fail", [error]) if world.chance(0.2) else error
 
 

@@ -103,6 +103,11 @@ class FinalState:
                 and (config.parameter == "transaction" or order.has_failed)  # a refused dead letter is parked instead
                 and bool(self.faults & REFUSAL_FAULTS)
             )
+            or (
+                self.is_taken(order)
+                and order.has_failed
+                and (config.on_error == "redeliver" or config.on_retry_failure == "suspend")
+            )
             or config.expires < 86400
             or (config.is_set_join and order.has_failed and config.on_error == "redeliver")  # the broker no longer has the set
         )
@@ -117,7 +122,6 @@ class FinalState:
     def may_be_dropped(self, order: Order) -> bool:
         """Return whether a setting allows the order to be dropped."""
         config, closed = self.config, bool(self.faults & CLOSE_FAULTS)
-        released = order.has_failed and (config.on_error == "redeliver" or config.on_retry_failure == "suspend")
         return (
             order.suppressed
             or (config.message_ids == "reused" and self.may_have_entry_without_hash())
@@ -126,14 +130,11 @@ class FinalState:
             or (config.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > config.max_deliveries)
             or (config.source == "topic" and closed)
             or (config.on_commit and any(run.committed for run in order.runs) and bool(self.faults & (CLOSE_FAULTS | DELAY_FAULTS)))
-            or (config.read_ahead and not order.persistent and (closed or released or self.stopped_without_history()))
+            or (self.is_taken(order) and bool(self.faults & {"kill", "disable"}))  # neither leaves a stop report
         )
 
-    def stopped_without_history(self) -> bool:
-        """Return whether a stop has reported that it discarded read-ahead messages, which a history outage had kept waiting."""
-        has_waited = self.config.non_persistent == "read_ahead" and bool(self.faults & LEASE_EXPIRY_FAULTS)
-        events = self.deployment.events  # empty if the schedule has no listener
-        return has_waited and (not events or any(event.name == "discarded" for event in events))
+    def is_taken(self, order: Order) -> bool:
+        return self.config.read_ahead and not order.persistent and not self.config.transacted
 
     def may_run_again(self, order: Order) -> bool:
         """Return whether a setting accepts a second run of the order."""
@@ -161,11 +162,19 @@ def _first_copies(messages: list) -> list:
 
 
 def nothing_is_lost(state: FinalState) -> Iterator[str]:
-    """Check that every order is done, parked or dead-lettered (TR-34, TR-37, TR-45). Orders in an erased history are exempt."""
+    """Check that every order is done, parked or dead-lettered (TR-34, TR-37, TR-45). Orders in an erased history are exempt.
+
+    An order that was read ahead may instead be counted in a stop report (RA-16).
+    """
+    reports = [trigger for host in state.deployment.hosts for report in host.reports for trigger in report.triggers]
+    counted = sum(report.discarded + report.unfinished for report in reports)
     history = state.deployment.history
     accounted_for = history.parked | history.forgotten | {name for name, _ in state.dead_letters}
     for order in state.orders:
         if order.name not in accounted_for and not any(map(state.is_complete, order.runs)) and not state.may_be_dropped(order):
+            if state.is_taken(order) and counted:
+                counted -= 1
+                continue
             yield f"{order.name} is neither done, nor parked, nor a dead letter"
 
 

@@ -40,6 +40,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "id_from": (0.2, None, ("properties.order", "function")),
     "non_persistent": (0.15, "check", ("bypass", "read_ahead")),
     "read_ahead": (0.7, False, (True,)),
+    "close_policy": (0.25, "DELIVER_ALL", ("DELIVER_CURRENT",)),
     "error_destination": (0.1, None, ("errors",)),
     "max_deliveries": (0.1, 100, (2,)),
     "on_error": (0.05, None, ("acknowledge",)),

@@ -1,0 +1,108 @@
+"""A trigger buffers, parks or dead-letters a taken message in the cases in which it would return a kept one."""
+
+import asyncio
+import threading
+from contextlib import ExitStack
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient.history import open_history
+from jmsclient.history.entries import Command
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.message.envelope import decode
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.rule("RA-16")
+PRICES = list("123456")
+
+
+@pytest.fixture(params=["durable", "bypassed", "memory", "none"])
+def prices(request, tmp_path):
+    """Queue six non-persistent prices. `start` runs a trigger that reads them ahead, and `stored` lists the saved ones."""
+    url, is_durable = f"embedded:{uuid4().hex}", request.param in ("durable", "bypassed")
+    with ExitStack() as stack:
+        history = stack.enter_context(open_history(f"sqlite:{tmp_path}/history.db" if is_durable else "memory:"))
+        session = stack.enter_context(connect(url)).create_session()
+        session.create_producer("prices", persistent=False).send_many(PRICES)
+        worker = Worker(url, history=None if request.param == "none" else history)
+
+        def start(handler, policy="DELIVER_ALL", **settings):
+            source = f"prices?readAheadAllowed=YES&readAheadClosePolicy={policy}"
+            mode = "bypass" if request.param == "bypassed" else "read_ahead"
+            worker.trigger(source, name="t", non_persistent=mode, **settings)(handler)
+            return stack.enter_context(worker).triggers["t"]
+
+        def stored():
+            if is_durable:
+                return sorted(decode(parked.envelope).body() for parked in history.in_doubt())
+            return sorted(message.text for message in session.create_browser("DLQ"))
+
+        yield SimpleNamespace(worker=worker, start=start, stored=stored)
+
+
+def fail(price: str) -> None:
+    raise TransientError("the database is down")
+
+
+async def cancel(price: str) -> None:
+    raise asyncio.CancelledError
+
+
+def wait_for_suspension(trigger):
+    wait_until(lambda: trigger.state == "suspended" and trigger.pipeline._parts.intake.buffered == len(PRICES))
+
+
+def test_suspension_keeps_a_failed_batch_buffered_in_order(prices):
+    seen, is_up = [], threading.Event()
+
+    def store(batch: list[str]) -> None:
+        if not is_up.is_set():
+            raise TransientError
+        seen.extend(batch)
+
+    trigger = prices.start(store, batch=3, on_retry_failure="suspend")
+    wait_for_suspension(trigger)
+    is_up.set()
+    trigger.resume()
+    wait_until(lambda: len(seen) == len(PRICES))
+    assert (seen, prices.stored()) == (PRICES, [])
+
+
+@pytest.mark.parametrize(("policy", "stored"), [("DELIVER_ALL", PRICES), ("DELIVER_CURRENT", [])])
+def test_stop_of_a_suspended_trigger_stores_or_counts_its_buffer(prices, policy, stored):
+    trigger = prices.start(fail, policy, retry=Retry(1, first=0.001), on_retry_failure="suspend")
+    wait_for_suspension(trigger)
+    (report,) = prices.worker.stop().triggers
+    assert (prices.stored(), report.finished, report.discarded) == (stored, len(stored), len(PRICES) - len(stored))
+    assert trigger.counters["retrying"] == 1
+
+
+@pytest.mark.parametrize("handler", [fail, cancel])
+def test_message_that_would_be_redelivered_is_stored(prices, handler):
+    prices.start(handler, on_error="redeliver")
+    wait_until(lambda: prices.stored() == PRICES)
+    assert prices.worker.stop().clean
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("policy", ["DELIVER_ALL", "DELIVER_CURRENT"])
+def test_default_grace_ends_if_only_a_history_write_is_left(backend, switchable, monkeypatch, policy, fails):
+    for module in ("worker.run", "trigger.pipeline.shutdown"):
+        monkeypatch.setattr(f"jmsclient.{module}.DEFAULT_GRACE", 0.05)
+    history = switchable(MemoryHistory())
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(f"prices?readAheadAllowed=YES&readAheadClosePolicy={policy}", name="t", non_persistent="read_ahead")
+    def store(price: str) -> None:
+        history.failing_command = Command
+        if fails:
+            raise ValueError
+
+    with worker:
+        backend.deliver("queue:///prices", "1", persistent=False)
+        wait_until(lambda: worker.triggers["t"].state == "suspended")
+        report = worker.stop()
+    assert (report.clean, report.triggers[0].unfinished) == (False, 1)
