@@ -54,6 +54,8 @@ class Content(ABC):
 
     message_id: str | None
     kind: MessageKind
+    source_queue: str | None = None
+    """The address of the queue from which a wildcard consumer took the message, if the backend knows it."""
     is_incomplete = False
     """Whether this is only a part of the sender's message. `body` then raises, and a trigger does not call its handler."""
 

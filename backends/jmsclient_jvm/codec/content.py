@@ -67,7 +67,7 @@ class OpaqueBody(bytes):
 class RevisedContent(PlainContent):
     """A message that earlier releases may have read differently. `earlier` holds the attributes as they read them."""
 
-    __slots__ = ("earlier",)
+    __slots__ = ("earlier", "source_queue")
     earlier: dict[str, Any]
 
     def earlier_reading(self) -> PlainContent:

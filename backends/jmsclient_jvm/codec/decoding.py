@@ -32,7 +32,7 @@ from jmsclient_jvm.codec.content import (
     unescape_name,
     unpack_properties,
 )
-from jmsclient_jvm.codec.destinations import from_java, is_pattern
+from jmsclient_jvm.codec.destinations import from_java, is_pattern, matching_queue
 from jmsclient_jvm.codec.values import json_text, python_property, python_value
 from jmsclient_jvm.context import JvmContext
 
@@ -175,6 +175,8 @@ class MessageDecoder:
             elif kind == "bytes" and content_type == SERIALIZED_OBJECT:
                 content.kind = MessageKind.OBJECT
         if content_class is not PlainContent and isinstance(content, RevisedContent):
+            spans_queues = sent_to and self._context.profile.wildcards_span_queues
+            content.source_queue = matching_queue(self._address, content.destination) if spans_queues else None
             text_id = correlation_id if type(correlation_id) is str else None
             content.earlier = {"destination": self._address, "correlation_id": text_id}
             if unusual_values or unusual_properties or (text_id and BINARY_ID.fullmatch(text_id)):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
+from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -39,6 +41,18 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
 def is_pattern(address: str, source: Any) -> bool:
     """Return whether a consumer's destination may stand for several. For a JNDI name, only the Java `source` shows that."""
     return not set("*#>+,").isdisjoint(unquote(address) + _java_name(source))
+
+
+@lru_cache(maxsize=1024)
+def matching_queue(source: str, address: str) -> str | None:
+    """Return `address` if it is one queue that the wildcard `source` matches. A virtual or composite destination is not."""
+    if not source.startswith("queue:///") or not address.startswith("queue:///") or is_pattern(address, None):
+        return None
+    patterns, name = (unquote(text.removeprefix("queue:///")) for text in (source, address))
+    for pattern in patterns.partition("?")[0].split(","):
+        if fnmatchcase(name, pattern.replace(">", "*")) and (">" in pattern or pattern.count(".") == name.count(".")):
+            return address
+    return None
 
 
 def _java_name(destination: Any) -> str:

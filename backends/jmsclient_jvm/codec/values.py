@@ -74,7 +74,7 @@ def json_text(value: object) -> str:
 
 def restored_value(tagged: Any, session: Any) -> Any:
     """Return the Java value that `tagged` was read from."""
-    tag, payload = tagged[:2] if type(tagged) is list else (None, tagged)
+    tag, payload = tagged[:2] if type(tagged) is list else ("", tagged)
     if type(payload) is dict:
         target = session.createMapMessage() if tag == "MapMessage" else jpype.JClass("java.util.LinkedHashMap")()
         for name, value in payload.items():

@@ -192,6 +192,7 @@ class OpenWireProfile(_ActiveMqProfile):
     packages = ("org.apache.activemq.ActiveMQ",)
     internal_properties = ("AMQ_SCHEDULED_", "scheduledJobId")
     error_destination = Queue("ActiveMQ.DLQ")
+    wildcards_span_queues = True
     short_waits_keep_order = True
     _factory_class = "org.apache.activemq.ActiveMQConnectionFactory"
     _tls_factory_class = "org.apache.activemq.ActiveMQSslConnectionFactory"

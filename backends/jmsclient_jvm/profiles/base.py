@@ -49,6 +49,8 @@ class Profile:
     """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
     prefetch_is_off_by_default: ClassVar[bool] = False
     """Whether `receive` prefetches only if an administrator has turned that on, in a setting that `prefetches` cannot read."""
+    wildcards_span_queues: ClassVar[bool] = False
+    """Whether a wildcard consumer takes messages from the matching queues, rather than copies from a queue of its own."""
     knows_delivery_limits: ClassVar[bool] = False
     """Whether the profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None

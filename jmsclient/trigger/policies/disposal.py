@@ -546,6 +546,8 @@ def _origin(item: WorkItem, source: Destination) -> str:
     # On IBM MQ, the queue manager part of a topic URI is the first level of the topic's name.
     if isinstance(source, Topic) and source.queue_manager:
         return Topic(source.name, queue_manager=source.queue_manager).route
+    if item.arrival.content.source_queue is not None:
+        return item.arrival.content.source_queue
     if "," not in source.name:
         return source.address
     members = [Queue(name).address for part in source.name.split(",") if (name := part.strip().removeprefix("queue://").strip())]

@@ -186,3 +186,18 @@ def test_wildcard_consumer_sees_each_topic(connection, queue):
         for topic in topics:
             connection.send(topic, "a")
             assert seen.get(timeout=TIMEOUT) == topic
+
+
+@only_if(IS_ARTEMIS or IS_CLASSIC)
+def test_dead_letter_of_wildcard_queue_names_the_queue_that_held_it(connection, queue):
+    worker = Worker(URL)
+
+    @worker.trigger(f"{queue}.*", error_destination=f"{queue}_failed")
+    def handle(text: str) -> None:
+        raise ValueError("no")
+
+    with worker, connection.create_session() as session:
+        connection.send(f"{queue}.eu", "a")
+        letter = session.create_consumer(f"{queue}_failed").receive(TIMEOUT)
+    # Artemis copies the message to a queue that is named like the pattern.
+    assert letter.properties["JMS_jmsclient_original_destination"] == f"queue:///{queue}.{'eu' if IS_CLASSIC else '%2A'}"
