@@ -75,7 +75,7 @@ class _LimitedStream(io.BytesIO):
         return data
 
 
-class _Transformer(ObjectTransformer):  # type: ignore[misc]  # javaobj has no annotations
+class _Transformer(ObjectTransformer):
     """Replaces javaobj's default conversions, so that every object keeps its raw fields."""
 
     def __init__(self, budget: ValueBudget) -> None:

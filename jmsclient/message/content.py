@@ -21,6 +21,7 @@ from jmsclient.message.conversion import PropertyValue, checked_scalar
 from jmsclient.message.json_text import JSON, has_fields, json_type, to_json
 from jmsclient.message.text_codec import check_text
 from jmsclient.message.wire import WireDetails, check_content_headers
+from jmsclient.message.xml_bodies import is_sent_as_xml, to_xml
 
 Body: TypeAlias = str | bytes | dict[str, Any] | list[Any] | None
 
@@ -334,14 +335,16 @@ def metadata_size(
 
 
 def kind_of(body: object) -> MessageKind:
-    """Return the message kind for a Python value: BYTES for bytes, MESSAGE for None, and TEXT for strings and JSON values."""
+    """Return the message kind for a Python value: BYTES for bytes, MESSAGE for None, and TEXT for strings, JSON and XML."""
     if isinstance(body, str) or _is_json(body):
         return MessageKind.TEXT
     if isinstance(body, bytes | bytearray | memoryview):
         return MessageKind.BYTES
     if body is None:
         return MessageKind.MESSAGE
-    expected = "expected str, bytes, dict, list, a dataclass, a pydantic model, a msgspec Struct or None"
+    if is_sent_as_xml(body.__class__):
+        return MessageKind.TEXT
+    expected = "expected str, bytes, dict, list, a dataclass, a pydantic model, a msgspec Struct, an ElementTree Element or None"
     raise MessageFormatError(f"a body of type {type(body).__name__}: {expected}")
 
 
@@ -370,8 +373,11 @@ def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool 
             map or stream element has no JMS type.
     """
     kind = kind or kind_of(body)
-    if kind is _TEXT and _is_json(body):
-        return kind, to_json(body), JSON
+    if kind is _TEXT and (body_type := body.__class__) is not str:
+        if body_type is not dict and is_sent_as_xml(body_type):
+            return kind, to_xml(body), None
+        if body_type is dict or _is_json(body):
+            return kind, to_json(body), JSON
     if isinstance(body, bytearray | memoryview):
         body = bytes(body)
     elif isinstance(body, Mapping):

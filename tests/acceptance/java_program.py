@@ -65,6 +65,12 @@ class JavaProgram:
         producer.close()
         return sent
 
+    def send_objects(self, queue, objects):
+        producer = self._session.createProducer(self._destination(queue))
+        for value in objects:
+            producer.send(self._session.createObjectMessage(value))
+        producer.close()
+
     def receive(self, queue, count):
         """Receive up to `count` samples, and return the fields of each by its kind."""
         consumer, samples = self._session.createConsumer(self._destination(queue)), {}

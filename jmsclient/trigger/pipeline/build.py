@@ -239,7 +239,13 @@ def _build_executor(context: TriggerContext, source: MessageSource, publisher: P
         timeout = HandlerTimeout(declaration.name, declaration.timeout, context.clock, context.stuck_calls, transaction)
     return HandlerExecutor(
         declaration,
-        bind_handler(declaration.function, batch=declaration.batch, join=declaration.join, transacted=declaration.transacted),
+        bind_handler(
+            declaration.function,
+            batch=declaration.batch,
+            join=declaration.join,
+            transacted=declaration.transacted,
+            decode=declaration.decode,
+        ),
         publisher.prepare,
         _choose_send(context, source, publisher),
         waker.wakeup,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import fields, replace
 from typing import Any
 
@@ -84,6 +85,11 @@ class Application:
             ),
         }
         settings |= {name: key for name, key in (("order_by", _customer), ("id_from", _order)) if config[name] == "function"}
+        if config["decode"]:  # key expressions then find their values only in the decoded body
+            settings["decode"] = _properties_as_json
+            for name in ("order_by", "id_from"):
+                if isinstance(settings[name], str):
+                    settings[name] = settings[name].replace("properties.", "body.")
         if config["retry"] == "Retry":
             settings["retry"] = Retry(3, on=(Exception,), first=0.05, factor=20)
         elif config["retry"] == "max_retries":
@@ -91,6 +97,10 @@ class Application:
         if settings.pop("history") is False:
             settings["history"] = None
         return settings
+
+
+def _properties_as_json(message: Message) -> str:
+    return json.dumps(dict(message.properties))
 
 
 def _customer(message: Message) -> str:

@@ -38,6 +38,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "history": (0.04, True, (False,)),
     "history_ttl": (0.04, 86400.0, (45.0,)),
     "id_from": (0.2, None, ("properties.order", "function")),
+    "decode": (0.15, None, ("properties",)),
     "non_persistent": (0.15, "check", ("bypass", "read_ahead")),
     "read_ahead": (0.7, False, (True,)),
     "close_policy": (0.25, "DELIVER_ALL", ("DELIVER_CURRENT",)),

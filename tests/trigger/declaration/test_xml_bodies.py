@@ -1,0 +1,151 @@
+"""XML as a handler's body, as a sent body and as the source of a key."""
+
+import gzip
+from xml.etree.ElementTree import Element, fromstring
+
+import pytest
+from pydantic_xml import BaseXmlModel, element
+
+from jmsclient import ConfigurationError, Delivery, Message, MessageFormatError, Worker, connect
+from jmsclient.message import xml_limits
+from jmsclient.trigger.declaration.binding import bind
+from jmsclient.trigger.declaration.keys import key_function
+from tests.support.typed_triggers import error_texts, recording_worker
+
+
+class Order(BaseXmlModel):
+    name: str = element()
+
+
+class Refund(BaseXmlModel):
+    name: str = element()
+
+
+ORDER = "<Order><name>Zoë</name></Order>"
+PAYMENT = '<Pay xmlns="urn:a" xmlns:b="http://b/c" no="1"><Id>\n 2 </Id><Tx/><Tx to="a/@b" b:no="3"><Id>4</Id></Tx></Pay>'
+
+
+def declared(encoding):
+    return f'<?xml version="1.0" encoding="{encoding}"?>{ORDER}'
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        *(Message(declared(name).encode(name)) for name in ("UTF-8", "ISO-8859-1", "UTF-16", "UTF-32", "IBM500", "GB18030")),
+        Message(declared("UTF-16")),
+        Message("\ufeff\n" + declared("ISO-8859-1")),
+        Message(declared("ISO-8859-1").encode(), content_type="text/xml; charset=utf-8"),
+        Message(gzip.compress(ORDER.encode()), content_encoding="gzip"),
+        Message('<!DOCTYPE Order [<!ENTITY e "ë"><!ENTITY n "o&e;">]><Order><name>Z<!-- &x; -->&n;</name></Order>'),
+        Message(f'<!DOCTYPE Order SYSTEM "order.dtd">{ORDER}'),
+    ],
+)
+def test_element_model_and_key_read_the_same_text(message):
+    assert message.get_body(Element).findtext("name") == "Zoë"
+    assert message.get_body(Refund | Order) == Order(name="Zoë")
+    assert key_function("id_from", "xpath:name")(message) == "Zoë"
+
+
+def test_trigger_takes_models_from_xml_and_json(jms):
+    worker, bodies = recording_worker(Order | Refund)
+    jms.run(worker)
+    for body in (Refund(name="a"), {"name": "b"}, "<Order/>"):
+        jms.send("in", body)
+    assert error_texts(jms)[0].startswith("the body is invalid: field 'name': Field required; root element not found")
+    assert bodies == [Refund(name="a"), Order(name="b")]
+
+
+def test_trigger_skips_duplicates_by_xpath_and_sends_xml(jms):
+    worker = Worker(history="memory:")
+
+    @worker.trigger("in", id_from="xpath:.//{*}name", order_by="xpath:name", concurrency=2)
+    def pay(order: Element, delivery: Delivery):
+        delivery.send("out", order)
+        delivery.send("out", Order(name=order.findtext("name")))
+
+    jms.run(worker)
+    for body in (ORDER, ORDER.encode(), "<Order/>", "<Order>"):
+        jms.send("in", body)
+    assert [message.body for message in jms.sent("out")] == [ORDER, ORDER]
+    assert {dead.body for dead in jms.dead_letters} == {"<Order/>", "<Order>"}
+
+
+def test_child_is_sent_without_its_tail_and_with_its_carriage_returns():
+    child = fromstring("<a><b>&#13;</b>tail</a>")[0]
+    assert (Message(child).text, child.tail) == ("<b>&#13;</b>", "tail")
+
+
+@pytest.mark.parametrize("body", [Element("a b"), Element("a", b=1), Element("a", b="\0"), Order(name="\1")])
+def test_malformed_xml_is_not_sent(body):
+    with pytest.raises(MessageFormatError, match="cannot be written as XML"):
+        Message(body)
+
+
+def test_send_many_refuses_one_element():
+    with connect("embedded:") as connection, pytest.raises(ConfigurationError, match="got one Element"):
+        connection.create_session().create_producer("out").send_many(fromstring(ORDER))
+
+
+def test_optional_element_beside_the_message_keeps_its_default():
+    def handle(message: Message, template: Element | None = None):
+        return template is None
+
+    assert bind(handle)(Message(ORDER), None)
+
+
+NESTED_ENTITIES = '<!ENTITY e0 "">' + "".join(f'<!ENTITY e{level + 1} "{f"&e{level};" * 10}">' for level in range(9))
+REFUSED = {
+    "no element found": "",
+    "not XML text": None,
+    "unbound prefix": "<p:a/>",
+    "expand to more": f"<!DOCTYPE a [{NESTED_ENTITIES}]><a>&e9;</a>",
+    "1,000,000 characters": f'<!DOCTYPE a [<!ENTITY e "{"x" * 2000}">]><a b="{"&e;" * 2000}"/>',
+    "default attributes": f'<!DOCTYPE a [<!ATTLIST b c CDATA "{"x" * 2000}">]><a>{"<b/>" * 2000}</a>',
+    "has not declared": '<!DOCTYPE a [<!ENTITY e "&e;">]><a>&e;</a>',
+    "more than 200 entities": f"<!DOCTYPE a [{'<!ATTLIST a b CDATA #IMPLIED>' * 201}]><a/>",
+    "100 levels": "<a>" * 101 + "</a>" * 101,
+    "namespace of more": f'<a xmlns="{"x" * 501}"/>',
+    "elements and attributes": f"<a>{'<b/>' * 5000}</a>",
+}
+
+
+@pytest.mark.parametrize("problem", REFUSED)
+def test_invalid_or_excessive_xml_is_refused(problem, monkeypatch):
+    monkeypatch.setattr(xml_limits, "MAX_NODES", 5000)
+    with pytest.raises(MessageFormatError, match=problem):
+        Message(REFUSED[problem]).get_body(Element)
+
+
+@pytest.mark.parametrize("hint", [Element, Order])
+@pytest.mark.parametrize("doctype", ['SYSTEM "{}"', '[<!ENTITY e SYSTEM "{}">]', '[<!ENTITY % p SYSTEM "{}"> %p;]'])
+def test_external_file_is_never_loaded(tmp_path, hint, doctype):
+    (dtd := tmp_path / "order.dtd").write_text('<!ENTITY e "loaded">')
+    with pytest.raises(MessageFormatError, match="never loaded"):
+        Message(f'<!DOCTYPE Order {doctype.format(dtd.as_uri())}><Order id="&e;"/>').get_body(hint)
+
+
+@pytest.mark.parametrize(
+    ("path", "key"),
+    [
+        ("@no", "1"),
+        ("./@no", "1"),
+        (".//{*}Id", "2"),
+        ("{urn:a}Tx/@{http://b/c}no", "3"),
+        ("*[@to='a/@b']/{*}Id", "4"),
+        ("{urn:a}Tx[last()]", "4"),
+    ],
+)
+def test_xpath_selects_the_first_match(path, key):
+    assert key_function("id_from", f"xpath:{path}")(Message(PAYMENT)) == key
+
+
+@pytest.mark.parametrize("path", ["", "/Pay/Id", "//Id", "p:Id", "Id/text()", "Id[", "a|b", ".//@no", "Id/@", "@no/Id", "Id/"])
+def test_unsupported_xpath_is_refused(path):
+    with pytest.raises(ConfigurationError, match="not a path that ElementTree supports"):
+        key_function("id_from", f"xpath:{path}")
+
+
+@pytest.mark.parametrize(("decoded", "key"), [(ORDER.encode(), "Zoë"), (fromstring(ORDER), "Zoë"), ({}, "raw"), (object(), "raw")])
+def test_xpath_reads_decoded_xml_or_else_the_raw_body(decoded, key):
+    assert key_function("id_from", "xpath:name", lambda message: decoded)(Message("<a><name>raw</name></a>")) == key
