@@ -14,6 +14,10 @@ class MissingRequirementError(errors.ConfigurationError):
     """The Java runtime, a jar or a Java class is missing."""
 
 
+class AddressFullError(errors.ResourceAllocationError):
+    """Artemis, or a broker that is derived from it, refused a send because the address is full."""
+
+
 class SendRefusedAtCommitError(errors.TransactionRolledBackError):
     """The broker rolled a transaction back, because it had refused a send for which the client did not wait."""
 
@@ -88,4 +92,4 @@ def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
             if kind is errors.TransactionRolledBackError and _OUTCOME_UNKNOWN.search(text):
                 return errors.TransactionInDoubtError(f"{text}; the broker may have committed the transaction")
             return kind(f"{text}; {advice}")
-    return None
+    return AddressFullError(text) if "errorType=ADDRESS_FULL" in text else None

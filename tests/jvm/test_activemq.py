@@ -13,6 +13,17 @@ from tests.support.brokers.jms_providers import ArtemisCore
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
+class RefusingArtemis(ArtemisCore):
+    """Artemis, on which a send to a `readonly.` queue is forbidden, and a send to a full queue fails."""
+
+    def prepare(self):
+        super().prepare()
+        rights = "".join(f'<permission type="{right}" roles="amq"/>' for right in ("createAddress", "createDurableQueue"))
+        setting = f'<security-settings><security-setting match="readonly.#">{rights}</security-setting>'
+        file = self.folder / "etc" / "broker.xml"
+        file.write_text(file.read_text().replace("<security-settings>", setting).replace("BLOCK", "FAIL"))
+
+
 def run_cases(name, url, folder, **variables):
     cases = Path(__file__).with_name("in_process") / name
     with Deployment(url, folder, **variables) as shop:
@@ -26,5 +37,5 @@ def test_classic_cases_pass(tmp_path):
 
 
 def test_artemis_cases_pass(tmp_path, tmp_path_factory):
-    with contextmanager(started)(ArtemisCore, tmp_path_factory) as broker:
+    with contextmanager(started)(RefusingArtemis, tmp_path_factory) as broker:
         assert "skipped" not in run_cases("artemis_cases.py", broker.url, tmp_path)

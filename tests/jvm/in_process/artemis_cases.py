@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Worker, WorkerOptions, connect
+from jmsclient import ConfigurationError, Delivery, ResourceAllocationError, Worker, WorkerOptions, connect
 from tests.support.waiting import TIMEOUT, wait_until
 
 URL = os.environ["JVM_URL"]
@@ -68,3 +68,26 @@ def test_late_reply_does_not_fail_its_request(name, transacted, has_replied):
         connection.send(name, "late", reply_to=answers)
         wait_until(lambda: worker.triggers[name].counters["completed"] == 1 + has_replied)
         assert worker.triggers[name].counters["failed"] == 0
+
+
+@pytest.mark.parametrize("prefix", ["forbidden", "readonly"])
+@pytest.mark.parametrize("transacted", [False, True])
+def test_refused_send_fails_only_its_own_message(name, caplog, transacted, prefix):
+    worker = Worker(URL, history="memory:")
+
+    @worker.trigger(name, transacted=transacted, max_deliveries=3, error_destination=f"{name}.failed")
+    def forward(target: str, delivery: Delivery):
+        delivery.send(target, "invoice")
+
+    with connect(URL) as connection, worker:
+        connection.send(name, f"{prefix}.{name}")
+        connection.send(name, f"{name}.out")
+        session = connection.create_session()
+        assert session.create_consumer(f"{name}.out").receive(TIMEOUT).body == "invoice"
+        assert session.create_consumer(f"{name}.failed").receive(TIMEOUT).body == f"{prefix}.{name}"
+    assert "reconnecting" not in caplog.text
+
+
+def test_full_queue_is_reported_as_full(name):
+    with connect(URL) as connection, pytest.raises(ResourceAllocationError):
+        [connection.send(f"full.{name}", "i" * 40_000) for _ in range(60)]
