@@ -69,10 +69,16 @@ class SerialExecutor:
                     raise ConnectionLostError(f"no thread is available for the Java client: {error}") from error
             self._tasks.put(task)
 
-    def submit(self, call: Callable[[], T], default: type[JmsClientError] = JmsClientError) -> SignalSafeFuture[T]:
+    def submit(
+        self,
+        call: Callable[[], T],
+        default: type[JmsClientError] = JmsClientError,
+        schedule: Callable[[Callable[[], None]], None] | None = None,
+    ) -> SignalSafeFuture[T]:
         """Queue a call and return its future.
 
-        `default` is the error class for Java exceptions that have no specific translation.
+        `default` is the error class for Java exceptions that have no specific translation. If `schedule` is given, it gets the
+        task instead of the queue, and must later run it on this executor.
         """
         context = self._context
         future: SignalSafeFuture[Any] = SignalSafeFuture(context.clock)
@@ -86,7 +92,8 @@ class SerialExecutor:
 
         context.pending.add(future)
         try:
-            self._enqueue(run)
+            context.check()
+            (schedule or self._enqueue)(run)
         except ConnectionLostError as error:
             context.pending.discard(future)
             future.fail(error)

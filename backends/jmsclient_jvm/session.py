@@ -59,7 +59,7 @@ class JvmSession(TransportSession):
         try:
             receiver.executor.submit(receiver.open, IllegalStateError).wait(deadline, f"opening {display_name(spec.destination)}")
         except BaseException:
-            receiver.executor.post(receiver.dispose)
+            receiver.executor.post(receiver.begin_dispose)
             raise
         self._receivers -= {other for other in self._receivers.copy() if other.is_disposed}
         self._receivers.add(receiver)
@@ -154,8 +154,7 @@ class JvmSession(TransportSession):
         receivers = [receiver for receiver in self._receivers.copy() if not receiver.is_disposed]
         for receiver in receivers:
             receiver.is_closed = True
-        steps = [(self._executor, self._slot.close), *((receiver.executor, receiver.dispose) for receiver in receivers)]
-        return [executor.submit(step, ConnectionLostError) for executor, step in steps]
+        return [self._executor.submit(self._slot.close, ConnectionLostError), *(receiver.begin_dispose() for receiver in receivers)]
 
     def _has_unused_session(self) -> bool:
         transaction = self._transaction

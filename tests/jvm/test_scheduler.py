@@ -56,8 +56,7 @@ class Model:
         for arrival in list(arrivals):
             self.unsettled.remove(arrival)
             arrival.is_accepted = is_consumed
-            if self.ledger.settle(arrival.record, is_consumed=is_consumed):
-                self.scheduler.settled(arrival.record)
+            self.ledger.settle(arrival.record, is_consumed=is_consumed)
 
     def commit(self, session):
         assert all(arrival.is_accepted for arrival in session.messages), "a commit took a message that was not accepted"
@@ -103,6 +102,10 @@ class Model:
         self.scheduler.session_opened()
 
     @property
+    def polling(self):
+        return {record for record in self.ledger.records if record.poll}
+
+    @property
     def groups(self):
         return sorted(len(record.session.messages) for record in self.ledger.records if record.session.messages)
 
@@ -112,11 +115,11 @@ def test_backlog_is_received_on_several_sessions_and_an_idle_queue_on_one():
     model.request(8)
     model.settle(model.unsettled)
     model.request(8, steps=1)
-    assert (len(model.scheduler.polls), len(model.ledger.records)) == (8, 8)
+    assert (model.scheduler.polls, len(model.ledger.records)) == (8, 8)
     assert all(task.commits and task.limit for _, _, task in model.operations)
     model.queue.clear()
     model.request(0)
-    assert len(model.scheduler.polls) == 1
+    assert model.scheduler.polls == 1
     assert sum(record.session.consumer is not None for record in model.ledger.records) == 1
 
 
@@ -132,10 +135,10 @@ def test_committing_session_polls_again_beside_a_waiting_poll():
     model.request(8, steps=2)
     model.scheduler.slow_down()
     model.step()
-    [arrival], [waiting] = model.unsettled, model.scheduler.polls
+    [arrival], [waiting] = model.unsettled, model.polling
     model.settle([arrival])
     model.plan()
-    assert list(model.scheduler.polls) == [waiting, arrival.record]
+    assert model.polling == {waiting, arrival.record}
 
 
 def test_scarce_sessions_limit_those_in_use():

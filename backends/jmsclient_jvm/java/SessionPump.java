@@ -2,8 +2,12 @@ package jmsclient;
 
 import java.lang.reflect.Method;
 import java.nio.ByteBuffer;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Queue;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.SynchronousQueue;
@@ -19,8 +23,11 @@ public final class SessionPump {
     /** The flags of a task. */
     private static final int COMMIT_FIRST = 1, COMMIT_IF_EMPTY = 2;
     /** The flags of a result. */
-    private static final int COMMIT_FAILED = 1, RECEIVE_FAILED = 2, TIMED_OUT = 4;
-    private static final long IDLE_SECONDS = 10, LINGER_MILLISECONDS = 2;
+    private static final int COMMIT_FAILED = 1, RECEIVE_FAILED = 2, TIMED_OUT = 4, STILL_POLLING = 8;
+    private static final long IDLE_SECONDS = 10, LINGER_MILLISECONDS = 2, CLOSE_SECONDS = 1;
+    /** The size at which `collect` leaves further results to its next call, so that it never copies many large messages at once. */
+    private static final int MAX_COLLECTED_BYTES = 1 << 20;
+    private static final byte[] NO_MESSAGES = {};
 
     private final Method commit, acknowledge;
     private final long pollMilliseconds;
@@ -28,9 +35,21 @@ public final class SessionPump {
     private final ExecutorService threads =
         new ThreadPoolExecutor(0, Integer.MAX_VALUE, IDLE_SECONDS, TimeUnit.SECONDS, new SynchronousQueue<>(), this::newThread);
     private volatile Callable<Object> enterThread;
-    private List<ByteBuffer> results = new ArrayList<>();  // guarded by `this`, like the two fields below
-    private boolean isWoken;
+    private final Queue<Result> results = new ArrayDeque<>();  // guarded by `this`, like the fields below
+    private final Set<Integer> unreportedCommits = new HashSet<>();
+    private boolean isWoken, reportsCommits;
     private int running;
+
+    private static final class Result {
+        final int id, flags;
+        final byte[] messages;
+
+        Result(int id, int flags, byte[] messages) {
+            this.id = id;
+            this.flags = flags;
+            this.messages = messages;
+        }
+    }
 
     /** A consumer, and the session that it belongs to. */
     public static final class Source {
@@ -72,20 +91,23 @@ public final class SessionPump {
         }
     }
 
-    /** Waits for a result or a wakeup. Returns all results, each as its task's id, its flags, a length and the encoded messages. */
-    public byte[] collect(long milliseconds, boolean lingers) throws InterruptedException {
-        List<ByteBuffer> ready;
+    /** Waits for a result or a wakeup. Returns results, each as its task's id, its flags, a length and the encoded messages. */
+    public byte[] collect(long milliseconds, boolean lingers, boolean reportsCommits) throws InterruptedException {
+        List<Result> ready = new ArrayList<>();
+        int length = 0;
         synchronized (this) {
+            this.reportsCommits = reportsCommits;
+            if (reportsCommits) reportCommits();
             if (results.isEmpty() && !isWoken) wait(milliseconds);
             if (lingers && running > 0 && !results.isEmpty() && !isWoken) wait(LINGER_MILLISECONDS);
-            ready = results;
-            results = new ArrayList<>();
-            isWoken = false;
+            while (!results.isEmpty() && length < MAX_COLLECTED_BYTES) {
+                length += 3 * Integer.BYTES + results.peek().messages.length;
+                ready.add(results.remove());
+            }
+            isWoken = !results.isEmpty();
         }
-        int length = 0;
-        for (ByteBuffer part : ready) length += part.remaining();
         ByteBuffer all = ByteBuffer.allocate(length);
-        ready.forEach(all::put);
+        for (Result result : ready) all.putInt(result.id).putInt(result.flags).putInt(result.messages.length).put(result.messages);
         return all.array();
     }
 
@@ -95,18 +117,22 @@ public final class SessionPump {
         notify();
     }
 
-    /** Lets the threads end after their tasks. */
-    public void close() {
+    /** Waits briefly for the threads to end after their tasks. A task may call Python, which must not exit meanwhile. */
+    public void close() throws InterruptedException {
         enterThread = () -> null;  // neither garbage collector can free a cycle through Java and Python
         threads.shutdown();
         wake();
+        threads.awaitTermination(CLOSE_SECONDS, TimeUnit.SECONDS);
     }
 
     private void run(Source source, int id, int flags, int limit) {
         int result = 0, failed = COMMIT_FAILED;
         byte[] messages = null;
         try {
-            if ((flags & COMMIT_FIRST) != 0) commit(source);
+            if ((flags & COMMIT_FIRST) != 0) {
+                commit(source);
+                if (limit > 0) recordCommit(id);
+            }
             failed = RECEIVE_FAILED;
             if (limit > 0) {
                 long timeoutAt = System.nanoTime() + (pollMilliseconds - 1) * 1_000_000;
@@ -120,18 +146,31 @@ public final class SessionPump {
             source.failure = thrown;
             result |= failed;
         }
-        publish(id, result, messages == null ? new byte[0] : messages);
+        publish(id, result, messages == null ? NO_MESSAGES : messages);
     }
 
     private void commit(Source source) throws Exception {
         if (source.transactedSession != null) MessageReader.invoke(commit, source.transactedSession);
         else MessageReader.invoke(acknowledge, source.reader.message);
+        source.reader.messages.clear();  // an idle session would otherwise keep them on the heap
+        source.reader.message = null;
+    }
+
+    private synchronized void recordCommit(int id) {
+        unreportedCommits.add(id);
+        if (reportsCommits) reportCommits();
+    }
+
+    private void reportCommits() {
+        for (int id : unreportedCommits) results.add(new Result(id, STILL_POLLING, NO_MESSAGES));
+        unreportedCommits.clear();
+        notify();
     }
 
     private synchronized void publish(int id, int flags, byte[] messages) {
         if (--running == 0 || results.isEmpty()) notify();
-        results.add(ByteBuffer.allocate(12).putInt(id).putInt(flags).putInt(messages.length).flip());
-        results.add(ByteBuffer.wrap(messages));
+        unreportedCommits.remove(id);
+        results.add(new Result(id, flags, messages));
     }
 
     private Thread newThread(Runnable work) {

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import threading
 from abc import abstractmethod
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -95,6 +96,14 @@ class PollingReceiver(Receiver):
         """Close everything and release the unsettled messages, because the session is closing."""
         self._detach()
 
+    def begin_dispose(self) -> SignalSafeFuture[None]:
+        """Have `dispose` called once the closed receiver's operations have ended. Any thread may call this method."""
+        return self._when_idle(self.dispose)
+
+    def _when_idle(self, call: Callable[[], None]) -> SignalSafeFuture[None]:
+        """Run `call` on the executor, after the operations in progress."""
+        return self.executor.submit(call, ConnectionLostError)
+
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
         """Return futures that complete once the settlements so far have reached the broker."""
         return []
@@ -153,7 +162,7 @@ class PollingReceiver(Receiver):
         if self.is_closed:
             return
         self.is_closed = True
-        future = self.executor.submit(self._detach, ConnectionLostError)
+        future = self._when_idle(self._detach)
         if not self.executor.is_current:
             with suppress(ConnectionLostError):
                 future.wait(deadline, f"closing the consumer of {display_name(self.spec.destination)}")

@@ -2,6 +2,7 @@
 
 A `SessionScheduler` decides what each session does next. The `Pump` runs commits and receives on Java threads. The rarer operations
 need Python, and run on the session's own executor. The receiver's executor collects the results and delivers the messages.
+Its `_poll` is the only loop that collects: a flush, drain or close registers a condition, which that loop checks.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from functools import partial
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import display_name
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import ConnectionLostError, JmsClientError
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
+from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import MAX_BATCH
@@ -27,17 +29,22 @@ from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 
+PumpFactory = Callable[[JvmContext, Callable[[], MessageDecoder]], Pump]
+
 
 class ConcurrentReceiver(SettlingReceiver):
     """Receives from a queue or a shared durable subscription, as `ReceiverSpec.concurrency` and `group_size` allow."""
 
-    def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
+    def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink, create_pump: PumpFactory = Pump) -> None:
         super().__init__(context, spec, sink)
         self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
         self._scheduler = SessionScheduler(  # guarded by the lock
             self._ledger, self._closing_occasions, context.poll_milliseconds / 1000, keeps_order=spec.concurrency == 1
         )
+        self._create_pump = create_pump
         self._pump: Pump | None = None
+        self._waiters: list[tuple[Callable[[], bool], Callable[[], None]]] = []
+        """The conditions that callers wait for, each with the task that completes its future. Guarded by the lock."""
         self._dispatcher = SerialExecutor(context, "dispatcher")
         """Starts the operations that follow a request or a settlement while the receiver's executor is waiting in Java."""
         self._is_dispatch_queued = False
@@ -47,7 +54,7 @@ class ConcurrentReceiver(SettlingReceiver):
 
     def open(self) -> None:
         super().open()
-        self._pump = Pump(self._context, self._create_decoder)
+        self._pump = self._create_pump(self._context, self._create_decoder)
 
     def resume(self) -> None:
         with self._lock:
@@ -63,7 +70,7 @@ class ConcurrentReceiver(SettlingReceiver):
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         with self._lock:  # end the demand now, so that the polls in progress are the last ones
             self._total_served = self._total_requested
-        future = self.executor.submit(self._free_buffered_messages)
+        future = self._when(lambda: self._scheduler.has_stopped_polling or self._has_demand())
         yield from future.wait_in_steps(deadline, f"receiving from {display_name(self.spec.destination)}")
 
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
@@ -73,12 +80,14 @@ class ConcurrentReceiver(SettlingReceiver):
         def have_ended() -> bool:
             return all(record.transactions > count or not record.ending for record, count in pending.items())
 
-        return [self.executor.submit(partial(self._collect_until, have_ended))] if pending else []
+        return [self._when(have_ended)] if pending else []
+
+    def begin_dispose(self) -> SignalSafeFuture[None]:
+        with self._lock:
+            self.is_disposed = True  # so that no further settlement starts an operation
+        return super().begin_dispose()
 
     def dispose(self) -> None:
-        with self._lock:
-            self.is_closed = self.is_disposed = True
-        self._collect_until(lambda: self._scheduler.is_idle)
         super().dispose()
         self._pool.closed()
         if self._pump is not None:
@@ -86,16 +95,29 @@ class ConcurrentReceiver(SettlingReceiver):
         self._dispatcher.release_thread()
         self._opener.release_thread()
 
-    def _free_buffered_messages(self) -> None:
-        self._collect_until(lambda: self._scheduler.has_stopped_polling or self._has_demand())
+    def _when_idle(self, call: Callable[[], None]) -> SignalSafeFuture[None]:
+        return self._when(lambda: self._scheduler.is_idle, call)
+
+    def _when(self, condition: Callable[[], bool], call: Callable[[], None] = lambda: None) -> SignalSafeFuture[None]:
+        """Have `_poll` run `call` as soon as the condition holds. It checks the condition under the lock."""
+
+        def register(task: Callable[[], None]) -> None:
+            with self._lock:
+                self._waiters.append((condition, task))
+                if self._is_polling:
+                    self._dispatcher.post(self._open_pump.wake)
+                else:
+                    self._start_collecting()
+
+        return self.executor.submit(call, ConnectionLostError, register)
 
     def _detach(self) -> None:
-        if not self.is_disposed:
-            self._collect_until(lambda: self._scheduler.is_idle)
+        with self._lock:
+            is_due = self._scheduler.is_idle and not self.is_disposed  # otherwise `_poll` calls this method again
+        if is_due:
             super()._detach()
 
     def _schedule_finish(self, record: Record) -> None:
-        self._scheduler.settled(record)
         self._queue_dispatch()
 
     def _recover(self, error: JmsClientError) -> None:
@@ -122,8 +144,7 @@ class ConcurrentReceiver(SettlingReceiver):
                 demand, time.monotonic(), group_size=group_size, max_in_use=max_in_use, can_grow=self._pool.can_grow
             )
             if not (self._is_polling or self._scheduler.is_idle):
-                self._is_polling = True
-                self.executor.post(self._poll)
+                self._start_collecting()
         if demand and max_in_use < math.inf:
             self._dispatcher.post_later(SHARE_INTERVAL, self._dispatch)
         if plan.opens_session:
@@ -176,32 +197,36 @@ class ConcurrentReceiver(SettlingReceiver):
         with self._lock:
             event()
         self._dispatch()
-        self._open_pump.wake()  # `_collect_until` may be waiting for this event
+        self._open_pump.wake()  # a caller may be waiting for this event
 
     # -- collecting results, on the receiver's executor ---------------------------------------------------------------
 
+    def _start_collecting(self) -> None:
+        self._is_polling = True
+        self.executor.post(self._poll)
+
     def _poll(self) -> None:
-        if not self._scheduler.is_idle:
+        """Collect results once, and end the waits that are over. An exception ends the connection, which fails the other waits."""
+        with self._lock:
+            is_idle = self._scheduler.is_idle
+        if not is_idle:
             self._fetch()
         with self._lock:
+            ended = [waiter for waiter in self._waiters if waiter[0]()]
+            for waiter in ended:
+                self._waiters.remove(waiter)
             self._is_polling = not self._scheduler.is_idle
             if self._is_polling:
                 self.executor.post(self._poll)
             elif self.is_closed and not self.is_disposed:
                 self.executor.post(self._detach)
-
-    def _collect_until(self, condition: Callable[[], bool]) -> None:
-        while True:
-            self._context.check()
-            with self._lock:
-                if condition():
-                    return
-            self._fetch()
+        for _, task in ended:
+            task()
 
     def _fetch(self) -> None:
         """Wait for the results of tasks, deliver their messages, and start the next operations."""
         are_handlers_busy = sum(record.unsettled for record in tuple(self._ledger.records)) >= max(2, self.spec.concurrency)
-        results = list(self._open_pump.collect(lingers=are_handlers_busy))
+        results = list(self._open_pump.collect(lingers=are_handlers_busy, reports_commits=bool(self._waiters)))
         results += [self._failed_tasks.popleft() for _ in range(len(self._failed_tasks))]
         arrivals = [arrival for result in results for arrival in self._record(result)]
         if arrivals:

@@ -6,8 +6,12 @@ any of them was released. The ledger has no lock or clock, and never calls Java.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
+
+from jmsclient.transport.contract import Arrival
+from jmsclient_jvm.receivers.consumer_rules import Occasion
 
 S = TypeVar("S")
 
@@ -43,21 +47,42 @@ class Ending(Enum):
     ROLLBACK = auto()
 
 
+class Poll(NamedTuple):
+    """A receive in progress, for up to `limit` messages."""
+
+    limit: int
+    started_at: float
+
+
+@dataclass(eq=False, slots=True)
 class SessionRecord(Generic[S]):
-    """The ledger's entry for one session. Only the ledger changes it."""
+    """Everything that a receiver knows about one session."""
 
-    __slots__ = ("accepted", "has_releases", "idle_since", "received", "session", "state", "transactions", "unsettled")
+    session: S
 
-    def __init__(self, session: S) -> None:
-        self.session = session
-        self.state = FREE
-        self.received = 0
-        self.unsettled = 0
-        self.accepted = 0
-        self.has_releases = False
-        self.transactions = 0
-        """The number of commits and rollbacks so far. The counts above cover only the open transaction."""
-        self.idle_since = 0.0
+    # The transaction. Only the ledger changes these fields.
+    state: SlotState = FREE
+    received: int = 0
+    unsettled: int = 0
+    accepted: int = 0
+    has_releases: bool = False
+    transactions: int = 0
+    """The number of commits and rollbacks so far. The counts above cover only the open transaction."""
+    idle_since: float = 0.0
+
+    # The operations. Only a `SessionScheduler` changes these fields.
+    is_busy: bool = False
+    """Whether an operation is in progress."""
+    poll: Poll | None = None
+    ended_poll: Occasion | None = None
+    """The way in which a poll has just ended, until the scheduler has decided whether the session polls again."""
+    has_timed_out: bool = False
+    """Whether one of the session's consecutive polls has had a timeout."""
+    must_close: bool = False
+    """Whether the consumer is waiting to be closed, or is being closed."""
+    group_head: Arrival | None = None
+    """The session's first message, while further messages may join it."""
+    holds_redelivery: bool = False
 
     @property
     def is_empty(self) -> bool:
@@ -139,9 +164,9 @@ class SessionLedger(Generic[S]):
 
     def remove_idle(self, since: float) -> SessionRecord[S] | None:
         """Remove and return a session that has been free since the time `since`, or None."""
-        if not self.free or self.free[0].idle_since > since:
+        record = next((record for record in self.free if not record.is_busy), None)
+        if record is None or record.idle_since > since:
             return None
-        record = self.free[0]
         self.remove(record)
         return record
 

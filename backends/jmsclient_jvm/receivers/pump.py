@@ -19,7 +19,7 @@ from jmsclient_jvm.receivers.scheduler import Task
 from jmsclient_jvm.slot import ConsumerSlot
 
 _COMMIT_FIRST, _COMMIT_IF_EMPTY = 1, 2
-_COMMIT_FAILED, _RECEIVE_FAILED, _TIMED_OUT = 1, 2, 4
+_COMMIT_FAILED, _RECEIVE_FAILED, _TIMED_OUT, _STILL_POLLING = 1, 2, 4, 8
 _RESULT_HEADER = struct.Struct(">iii")
 _MAX_ID = 2**31
 
@@ -81,16 +81,21 @@ class Pump:
             numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit, task.limit
         self._java.submit(sources, numbers)
 
-    def collect(self, *, lingers: bool) -> Iterator[TaskResult]:
+    def collect(self, *, lingers: bool, reports_commits: bool) -> Iterator[TaskResult]:
         """Wait for a result or for `wake`, at most for the poll interval, and yield all results.
 
-        With `lingers`, wait a moment longer for the results of the other tasks, so that fewer calls are needed.
+        With `lingers`, wait a moment longer for the results of the other tasks, so that fewer calls are needed. With
+        `reports_commits`, a task's commit and its poll may have separate results, so that the commit's need not wait.
         """
-        data, start = bytes(self._java.collect(self._context.poll_milliseconds, lingers)), 0
+        data, start = bytes(self._java.collect(self._context.poll_milliseconds, lingers, reports_commits)), 0
         while start < len(data):
             task_id, flags, length = _RESULT_HEADER.unpack_from(data, start)
             start += _RESULT_HEADER.size + length
             task, source = self._running.pop(task_id)
+            if flags & _STILL_POLLING:
+                self._running[task_id] = task._replace(commits=False), source
+                yield TaskResult(task._replace(limit=0), [])
+                continue
             if flags & _COMMIT_FAILED:
                 yield TaskResult(task, [], commit_error=source.java.failure)
                 continue
@@ -106,6 +111,6 @@ class Pump:
         self._java.wake()
 
     def close(self) -> None:
-        """Let the Java threads end. Idempotent."""
+        """End the Java threads, and wait briefly for them. Idempotent."""
         self._context.dependents.discard(self._java)
         self._java.close()

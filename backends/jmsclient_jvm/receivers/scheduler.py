@@ -13,7 +13,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from jmsclient.transport.contract import Arrival
 from jmsclient_jvm.receivers.consumer_rules import Occasion
-from jmsclient_jvm.receivers.ledger import FINISHING, FREE, HOLDING, SessionLedger, SessionRecord
+from jmsclient_jvm.receivers.ledger import FINISHING, FREE, HOLDING, Poll, SessionLedger, SessionRecord
 
 REDELIVERY_TIMEOUT = 15.0
 """Seconds for which rolled back messages are awaited. Another consumer may get them instead."""
@@ -48,11 +48,6 @@ class Plan(Generic[S]):
     opens_session: bool = False
 
 
-class _Poll(NamedTuple):
-    limit: int
-    started_at: float
-
-
 class SessionScheduler(Generic[S]):
     """Plans the operations on a ledger's sessions.
 
@@ -66,8 +61,8 @@ class SessionScheduler(Generic[S]):
     def __init__(
         self, ledger: SessionLedger[S], closing_occasions: frozenset[Occasion], poll_interval: float, *, keeps_order: bool
     ) -> None:
-        self.polls: dict[SessionRecord[S], _Poll] = {}
-        """The polls in progress, oldest first."""
+        self.polls = 0
+        """The number of polls in progress."""
         self.promised = 0
         """The number of messages that the polls in progress may return."""
         self._ledger = ledger
@@ -76,26 +71,21 @@ class SessionScheduler(Generic[S]):
         self._keeps_order = keeps_order
         self._max_polls = 1
         self._fastest_poll = math.inf
-        self._busy: set[SessionRecord[S]] = set()
-        self._due: list[SessionRecord[S]] = []  # finishing sessions whose commit or rollback has not started
-        self._returned: dict[SessionRecord[S], Occasion] = {}  # sessions whose poll has just ended, and how
-        self._timed_out: set[SessionRecord[S]] = set()  # polling sessions that have had a timeout
-        self._to_close: set[SessionRecord[S]] = set()  # sessions whose consumer is waiting to be closed, or is being closed
         self._is_opening = False
-        self._open_groups: dict[SessionRecord[S], Arrival] = {}  # the sessions that may take more messages, with their first
         self._awaited_redeliveries = 0
         self._awaited_until = 0.0
-        self._holding_redeliveries: set[SessionRecord[S]] = set()
 
     @property
     def is_idle(self) -> bool:
         """Whether no operation is in progress or due."""
-        return not (self._busy or self._due or self._returned or self._to_close or self._is_opening)
+        if self._is_opening or not self.has_stopped_polling:
+            return False
+        return not any(record.is_busy or record.state is FINISHING for record in self._ledger.records)
 
     @property
     def has_stopped_polling(self) -> bool:
         """Whether no poll is in progress, and no consumer still has to be closed because it may keep a message."""
-        return not (self.polls or self._returned or self._to_close)
+        return not (self.polls or any(record.ended_poll or record.must_close for record in self._ledger.records))
 
     # -- planning ---------------------------------------------------------------------------------------------------
 
@@ -110,25 +100,31 @@ class SessionScheduler(Generic[S]):
             can_grow: Whether another session may be opened.
         """
         plan: Plan[S] = Plan()
-        if group_size > 1 and (self._holding_redeliveries or (self._awaited_redeliveries and now < self._awaited_until)):
+        records = self._ledger.records
+        if group_size > 1 and (self._awaits_redeliveries(now) or any(record.holds_redelivery for record in records)):
             group_size = 1  # another rollback would raise the delivery counts of the innocent members again
-        if self._keeps_order and any(record.has_releases for record in self._ledger.records):
+        if self._keeps_order and any(record.has_releases for record in records):
             demand = 0  # a later message would overtake those that are returning to the broker
-        if self._returned:
-            self._continue_or_stop_polls(plan, demand, group_size, now)
-        for record in self._to_close - self._busy:
-            self._busy.add(record)
-            plan.consumers_to_close.append(record)
-        if self._keeps_order and self._to_close:
+        due = []
+        for record in records:
+            if record.ended_poll:
+                self._continue_or_stop_polling(plan, record, demand, group_size, now)
+            if record.is_busy:
+                continue
+            if record.must_close:
+                record.is_busy = True
+                plan.consumers_to_close.append(record)
+            elif record.state is FINISHING:
+                due.append(record)
+        if self._keeps_order and any(record.must_close for record in records):
             demand = 0  # or those that a consumer keeps until it is closed
         for record in self._ledger.free[::-1]:
             if not self._may_poll(demand) or self._in_use >= max_in_use:
                 break
-            if record not in self._busy:
-                self._ledger.begin_poll(record)
-                plan.tasks.append(Task(record, False, self._begin_poll(record, demand, group_size, now)))
-        if self._due:
-            self._finish_due(plan, demand if self._in_use <= max_in_use else 0, group_size, now)
+            if not record.is_busy:
+                self._poll(plan, record, demand, group_size, now)
+        for record in due:
+            self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
         if can_grow and not self._is_opening and self._may_poll(demand) and self._in_use < max_in_use:
             self._is_opening = plan.opens_session = self._lacks_session(demand, group_size)
         return plan
@@ -138,90 +134,80 @@ class SessionScheduler(Generic[S]):
         return len(self._ledger.records) - len(self._ledger.free)
 
     def _may_poll(self, demand: int) -> bool:
-        return demand > self.promised and len(self.polls) < self._max_polls
+        return demand > self.promised and self.polls < self._max_polls
 
-    def _begin_poll(self, record: SessionRecord[S], demand: int, room: int, now: float) -> int:
-        limit = min(room, demand - self.promised)
-        self.polls[record] = _Poll(limit, now)
+    def _poll(self, plan: Plan[S], record: SessionRecord[S], demand: int, room: int, now: float) -> None:
+        """Add a poll for up to `room` messages to the plan. A finishing session commits first."""
+        limit, commits = min(room, demand - self.promised), record.state is FINISHING
+        if not commits:
+            self._ledger.begin_poll(record)
+        record.poll, record.is_busy = Poll(limit, now), True
+        self.polls += 1
         self.promised += limit
-        self._busy.add(record)
-        return limit
+        plan.tasks.append(Task(record, commits, limit))
 
-    def _continue_or_stop_polls(self, plan: Plan[S], demand: int, group_size: int, now: float) -> None:
+    def _continue_or_stop_polling(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
         """Poll the same session again if it is empty or its group is incomplete, because a message may be on its way to it."""
-        returned, self._returned = self._returned, {}
-        for record, occasion in returned.items():
-            first = self._open_groups.pop(record, None)
-            if record.state is FREE:
-                continues = self._may_poll(demand)
-            else:
-                # Once a handler has the group, another member would only delay the commit.
-                is_open = first is not None and not (first.handed_over or record.accepted or record.has_releases)
-                continues = is_open and record.state is HOLDING and record.unsettled < group_size and demand > self.promised
-            if continues and record not in self._busy and record not in self._to_close:
-                if first is not None:
-                    self._open_groups[record] = first
-                self._ledger.begin_poll(record)
-                plan.tasks.append(Task(record, False, self._begin_poll(record, demand, group_size - record.unsettled, now)))
-            else:
-                self._timed_out.discard(record)
-                self._close_consumer(record, occasion)
+        occasion, record.ended_poll, head = record.ended_poll, None, record.group_head
+        if record.state is FREE:
+            continues = self._may_poll(demand)
+        else:
+            # Once a handler has the group, another member would only delay the commit.
+            is_open = head is not None and not (head.handed_over or record.accepted or record.has_releases)
+            continues = is_open and record.state is HOLDING and record.unsettled < group_size and demand > self.promised
+        if continues and not record.must_close:
+            self._poll(plan, record, demand, group_size - record.unsettled, now)
+        else:
+            record.has_timed_out, record.group_head = False, None
+            self._close_consumer(record, occasion)
 
-    def _finish_due(self, plan: Plan[S], demand: int, group_size: int, now: float) -> None:
-        due, self._due = self._due, []
-        for record in due:
-            if record in self._busy:
-                self._due.append(record)
-                continue
-            self._busy.add(record)
-            has_consumer = record.session.consumer is not None
-            if record.has_releases or (has_consumer and Occasion.COMMIT in self._closing_occasions):
-                self._await_redeliveries(record, now)
-                plan.to_finish.append(record)
-            else:
-                # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
-                may_poll = self._may_poll(demand) if self._keeps_order else demand > self.promised
-                limit = self._begin_poll(record, demand, group_size, now) if has_consumer and may_poll else 0
-                plan.tasks.append(Task(record, True, limit))
+    def _finish(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
+        record.is_busy = True
+        has_consumer = record.session.consumer is not None
+        if record.has_releases or (has_consumer and Occasion.COMMIT in self._closing_occasions):
+            self._await_redeliveries(record, now)
+            plan.to_finish.append(record)
+        # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
+        elif has_consumer and (self._may_poll(demand) if self._keeps_order else demand > self.promised):
+            self._poll(plan, record, demand, group_size, now)
+        else:
+            plan.tasks.append(Task(record, True, 0))
 
     def _lacks_session(self, demand: int, group_size: int) -> bool:
         """Return whether more polls could start than there are sessions that will soon be free."""
-        wanted = min(math.ceil((demand - self.promised) / group_size), self._max_polls - len(self.polls))
-        return wanted > sum(record.state in (FREE, FINISHING) and record not in self.polls for record in self._busy)
+        wanted = min(math.ceil((demand - self.promised) / group_size), self._max_polls - self.polls)
+        return wanted > sum(record.is_busy and not record.poll and record.state is not HOLDING for record in self._ledger.records)
 
-    def _close_consumer(self, record: SessionRecord[S], occasion: Occasion) -> None:
+    def _close_consumer(self, record: SessionRecord[S], occasion: Occasion | None) -> None:
         if occasion in self._closing_occasions and record.session.consumer is not None:
-            self._to_close.add(record)
+            record.must_close = True
+
+    def _awaits_redeliveries(self, now: float) -> bool:
+        return self._awaited_redeliveries > 0 and now < self._awaited_until
 
     def _await_redeliveries(self, record: SessionRecord[S], now: float) -> None:
-        if record.has_releases and (record.received > 1 or record in self._holding_redeliveries):
+        if record.has_releases and (record.received > 1 or record.holds_redelivery):
             earlier = self._awaited_redeliveries if now < self._awaited_until else 0
             self._awaited_redeliveries, self._awaited_until = earlier + record.received, now + REDELIVERY_TIMEOUT
 
     # -- events -----------------------------------------------------------------------------------------------------
 
-    def settled(self, record: SessionRecord[S]) -> None:
-        """Record that the ledger has moved a session to FINISHING."""
-        self._due.append(record)
-
     def committed(self, record: SessionRecord[S], now: float) -> None:
         """Record the end of a task's commit. If the task has a poll, `polled` must follow."""
         self._ledger.end_transaction(record, now)
-        if record in self.polls:
-            self._holding_redeliveries.discard(record)
+        if record.poll:
+            record.holds_redelivery = False
             self._ledger.begin_poll(record)
         else:
             self.finished(record)
 
     def finished(self, record: SessionRecord[S]) -> None:
         """Record that a session of `Plan.to_finish` is free again."""
-        self._busy.discard(record)
-        self._holding_redeliveries.discard(record)
+        record.is_busy = record.holds_redelivery = False
 
     def consumer_closed(self, record: SessionRecord[S]) -> None:
         """Record that a session of `Plan.consumers_to_close` is available again."""
-        self._busy.discard(record)
-        self._to_close.discard(record)
+        record.is_busy = record.must_close = False
 
     def session_opened(self) -> None:
         """Record the end of the attempt to open a session."""
@@ -229,27 +215,27 @@ class SessionScheduler(Generic[S]):
 
     def polled(self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float, *, timed_out: bool) -> None:
         """Record the end of a poll, with the messages that it returned."""
-        oldest_started_at = next(iter(self.polls.values())).started_at
-        poll = self.polls.pop(record)
+        poll, records = record.poll, self._ledger.records
+        assert poll is not None
+        oldest_started_at = min([other.poll.started_at for other in records if other.poll])
+        record.poll, record.is_busy = None, False
+        record.has_timed_out |= timed_out
+        self.polls -= 1
         self.promised -= poll.limit
-        self._busy.discard(record)
-        if timed_out:
-            self._timed_out.add(record)
         if arrivals:
             self._record_group(record, arrivals, now)
-            self._returned[record] = Occasion.RECEIVE_AFTER_TIMEOUT if record in self._timed_out else Occasion.RECEIVE
+            record.ended_poll = Occasion.RECEIVE_AFTER_TIMEOUT if record.has_timed_out else Occasion.RECEIVE
             self._fastest_poll = min(self._fastest_poll, now - poll.started_at)
             has_backlog = len(arrivals) == poll.limit > 1 or now - oldest_started_at < self._patience
             if has_backlog and not self._keeps_order:
                 self._max_polls += 1
         else:
-            self._returned[record] = Occasion.IDLENESS
-            self._max_polls = max(1, min(self._max_polls - 1, len(self.polls)))
-            for other in self._ledger.records:  # the broker may reserve the next messages for one of their consumers
-                if other not in self._busy and other not in self._returned:
+            record.ended_poll = Occasion.IDLENESS
+            self._max_polls = max(1, min(self._max_polls - 1, self.polls))
+            for other in records:  # the broker may reserve the next messages for one of their consumers
+                if not (other.is_busy or other.ended_poll):
                     self._close_consumer(other, Occasion.IDLENESS)
-        if self._ledger.end_poll(record, len(arrivals), now):
-            self.settled(record)
+        self._ledger.end_poll(record, len(arrivals), now)
 
     def slow_down(self) -> None:
         """Go back to one poll at a time, because a poll has failed."""
@@ -263,9 +249,9 @@ class SessionScheduler(Generic[S]):
     def _record_group(self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float) -> None:
         redelivered = sum(arrival.delivery_count > 1 for arrival in arrivals)
         if not redelivered:
-            self._open_groups.setdefault(record, arrivals[0])
+            record.group_head = record.group_head or arrivals[0]
             return
-        self._open_groups.pop(record, None)  # a message that has failed before gets no further company
-        if self._awaited_redeliveries and now < self._awaited_until:
+        record.group_head = None  # a message that has failed before gets no further company
+        if self._awaits_redeliveries(now):
             self._awaited_redeliveries = max(0, self._awaited_redeliveries - redelivered)
-            self._holding_redeliveries.add(record)
+            record.holds_redelivery = True

@@ -1,0 +1,167 @@
+"""A JMS provider and a pump in Python, for the Java backend's receivers. It runs on the test's thread, in a seeded order."""
+
+import threading
+from collections import defaultdict, deque
+from functools import partial
+from types import SimpleNamespace
+
+from jmsclient.errors import JmsClientError
+from jmsclient.message import PlainContent
+from jmsclient.testing import ManualClock
+from jmsclient_jvm.context import TRANSACTED, JvmContext
+from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.receivers import base, concurrent, pool, settling
+from jmsclient_jvm.receivers.pump import TaskResult
+from jmsclient_jvm.session_supply import SessionSupply
+
+
+class FakeProvider:
+    """One queue of numbered messages, and the threads of its clients. `failures` maps an operation to its chance of failing."""
+
+    def __init__(self, monkeypatch, random, count, failures):
+        self.random, self.failures = random, failures
+        self.queue, self.consumed, self.accepted = list(range(count)), [], set()
+        self.counts = defaultdict(int)
+        self.sessions, self.violations = [], []
+        self.now, self.threads, self.timers = 1000.0, defaultdict(deque), {}
+        monkeypatch.setattr(SerialExecutor, "_enqueue", lambda executor, task: self.post(executor, executor._context, task))
+        monkeypatch.setattr(SerialExecutor, "post_later", lambda *arguments: self._post_later(*arguments))
+        monkeypatch.setattr(
+            base.PollingReceiver, "_resolve", lambda receiver, _: vars(receiver).update(_source=None, _selector=None)
+        )
+        for module in (concurrent, pool, settling):
+            monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
+
+    def post(self, thread, context, task):
+        context.check()
+        self.threads[thread].append((context, task))
+
+    def _post_later(self, executor, delay, task):
+        self.timers[executor, task] = self.now + delay
+
+    def step(self):
+        """Run the next task of one thread."""
+        self.now += 0.004
+        for executor, task in [timer for timer, due in self.timers.items() if due <= self.now]:
+            del self.timers[executor, task]
+            executor.post(task)
+        if self.threads:
+            thread = self.random.choice(list(self.threads))
+            context, task = self.threads[thread].popleft()
+            if not self.threads[thread]:
+                del self.threads[thread]
+            try:
+                if context.failure is None:
+                    task()
+            except JmsClientError as error:
+                context.lose(error)
+
+    def run_until(self, condition, steps=5000):
+        for _ in range(steps):
+            if condition():
+                return
+            self.step()
+        raise AssertionError("the receiver has stalled")
+
+    def may_fail(self, operation):
+        if self.random.random() < self.failures.get(operation, 0):
+            raise JmsClientError(f"the {operation} failed")
+
+
+class FakeSession:
+    def __init__(self, provider, context):
+        self.provider, self.context, self.held = provider, context, []
+        provider.sessions.append(self)
+
+    def createConsumer(self, _):
+        return SimpleNamespace(close=lambda: None)
+
+    def receive(self):
+        provider = self.provider
+        if not provider.queue:
+            return None
+        number = provider.queue.pop(0)
+        self.held.append(number)
+        provider.counts[number] += 1
+        provider.accepted.discard(number)
+        provider.may_fail("receive")  # the session keeps the message, unseen
+        return PlainContent(kind="text", body=str(number)), provider.counts[number]
+
+    def commit(self):
+        provider = self.provider
+        provider.may_fail("commit")
+        provider.violations += [f"{number} was committed unaccepted" for number in self.held if number not in provider.accepted]
+        provider.consumed += self.held
+        self.held = []
+
+    def rollback(self):
+        self.provider.queue = sorted(self.provider.queue + self.held)
+        self.held = []
+
+    def close(self):
+        self.provider.may_fail("close")
+        self.end()
+
+    def end(self):
+        self.rollback()
+        if self in self.provider.sessions:
+            self.provider.sessions.remove(self)
+
+
+class FakeContext(JvmContext):
+    def __init__(self, provider, max_sessions):
+        self.provider, self.max_sessions = provider, max_sessions
+        self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
+        self.failure, self.pending, self._ended = None, set(), threading.Lock()
+        self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100
+
+    def create_session(self, mode):
+        return FakeSession(self.provider, self)
+
+    def _on_lost(self, _):
+        for session in [session for session in self.provider.sessions if session.context is self]:
+            session.end()
+
+
+class FakePump:
+    """Runs each task's commit and receive as separate steps, as `SessionPump.java` does on its threads."""
+
+    def __init__(self, context, _):
+        self._context, self._provider = context, context.provider
+        self._results, self._committed = [], {}
+
+    def submit(self, tasks):
+        for task in tasks:
+            self._provider.post(task.record, self._context, partial(self._commit if task.commits else self._receive, task))
+
+    def _commit(self, task):
+        try:
+            task.record.session.session.commit()
+        except JmsClientError as error:
+            self._results.append(TaskResult(task, [], commit_error=error))
+            return
+        if task.limit:
+            self._committed[task.record] = task
+            task = task._replace(commits=False)
+        self._provider.post(task.record, self._context, partial(self._receive, task))
+
+    def _receive(self, task):
+        task, messages, failure = self._committed.pop(task.record, task), [], None
+        try:
+            while len(messages) < task.limit and (received := task.record.session.session.receive()):
+                messages.append(received)
+        except JmsClientError as error:
+            failure = error
+        self._results.append(TaskResult(task, messages, not messages, receive_error=failure))
+
+    def collect(self, *, lingers, reports_commits):
+        results, self._results = self._results, []
+        while reports_commits and self._committed:
+            results.append(TaskResult(self._committed.popitem()[1]._replace(limit=0), []))
+        return results
+
+    def _ignore(self, *_):
+        pass
+
+    attach = decoder_of = wake = close = _ignore
