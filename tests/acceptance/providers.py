@@ -30,6 +30,7 @@ EXCEPTIONS = {
     "needs TOPIC": STAND_INS,  # they imitate only queues
     "needs a Java client": ("embedded", *_RABBITMQ),  # Qpid JMS does not use RabbitMQ's addresses
     "needs transactions": _RABBITMQ,  # RabbitMQ has none over AMQP 1.0
+    "needs queue depth": (RabbitMQ.name, Classic.name),  # neither offers administration over AMQP
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name,),  # version 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue

@@ -23,8 +23,10 @@ const pauseSummary = (destination) =>
 		.filter(Boolean)
 		.join(", ");
 
-const waiting = (item) =>
-	item.messages_at_least ? `at least ${number(item.messages_at_least)}` : item.messages_current == null ? "unknown" : number(item.messages_current);
+function waiting({ messages_current: depth, messages_at_least: bound }) {
+	if (depth != null) return number(depth);
+	return h("span", null, h("small", { class: "qualifier" }, bound ? "at least " : "unknown"), bound && number(bound));
+}
 
 /** Each column's heading, its classes, the statistic that it needs from the broker, and its content. */
 const COLUMNS = [

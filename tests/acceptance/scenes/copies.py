@@ -1,4 +1,4 @@
-"""Every kind of body, property and header, through a forward, a dead letter and a parked message."""
+"""Every kind of body, property and header, through a forward, a dead letter, a saved file and a parked message."""
 
 from jmsclient import Delivery, Message, Status
 from jmsclient.transport.registry import parse_failover_urls, uses_java
@@ -19,6 +19,12 @@ def copies_by_route(stage, send, receive):
         kinds = send()
         with stage.worker(handler, history=None):
             yield route, receive(queue, len(kinds))
+
+    file = stage.folder / "saved.jsonl"
+    printed = stage.cli("receive", stage.source, f"--count={len(send())}", f"--timeout={TIMEOUT}", "--format=json")
+    file.write_text("\n".join(line for line in printed.splitlines() if line.startswith("{")))
+    stage.cli("send", stage.output, str(file), "--saved")
+    yield "saved", receive(stage.output, len(kinds))
 
     with stage.history() as history:
         for kind in kinds:  # a claim that expires makes the message In Doubt, as a crash would

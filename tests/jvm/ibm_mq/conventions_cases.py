@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import jpype
 import pytest
 
-from jmsclient import JmsClientError, Message, MessageFormatError, Worker, events
+from jmsclient import JmsClientError, Message, MessageFormatError, Queue, Worker, events
+from jmsclient.jms.connection import core_of
 from jmsclient_jvm.profiles import ibm_mq_inquiry
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
 from tests.jvm.ibm_mq.fixtures import URL, put
@@ -161,6 +162,19 @@ def test_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, thre
     monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
     assert len(startup_warnings("delivery_limit_low", max_deliveries=5)) == warns
     assert calls == ["ORDERS", "disconnect"] * 2  # DEFREADA and BOTHRESH
+
+
+@pytest.mark.parametrize(("reported", "depth"), [(5000, 5000), (-1, 1)], ids=["local queue", "alias"])
+def test_depth_is_curdepth_or_else_counted(request, monkeypatch, reported, depth):
+    def inquire(selectors, integers, _characters):
+        integers[0] = reported if list(selectors) == [3] else 0
+
+    queue_manager = SimpleNamespace(accessQueue=lambda *_: SimpleNamespace(inquire=inquire), disconnect=lambda: None)
+    monkeypatch.setattr(ibm_mq_inquiry, "_connect", lambda *_: queue_manager)
+    monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
+    connection = request.getfixturevalue("connection")
+    connection.send("ORDERS", "tea")
+    assert core_of(connection).transport.queue_depth(Queue("ORDERS"), None).messages_current == depth
 
 
 def test_unknown_character_set_is_named_with_its_remedy(session):

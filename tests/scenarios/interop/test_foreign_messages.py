@@ -9,6 +9,7 @@ import pytest
 import jmsclient
 from jmsclient import Delivery, Message, MessageFormatError, aio
 from jmsclient.cli.message_format import format_message
+from jmsclient.cli.saved_messages import read_record
 from jmsclient.jms.sending.outgoing import with_overrides
 from jmsclient.message import text_codec
 from jmsclient.message.typed_bodies import converter
@@ -42,6 +43,7 @@ def test_foreign_charsets_and_compressions_are_decoded(body, parameters, encodin
     message = receive(fields(JSON + parameters, encoding) + data(body))
     assert (message.body, message.content_type, message.content_encoding) == (PERSON, JSON + parameters, encoding)
     assert receive(send(message)).body == PERSON
+    assert copy(read_record(format_message(message, "json"), pytest.fail)) == copy(message.content)
     untyped = receive(fields(f"application/octet-stream{parameters}", encoding) + data(body))
     assert [body_argument(converter(hint))(untyped, None) for hint in (dict, str, bytes)] == [PERSON, DOCUMENT, body]
 

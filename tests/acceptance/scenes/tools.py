@@ -1,0 +1,36 @@
+"""The operator's commands: queue depth, and saving and restoring messages."""
+
+import json
+
+from tests.acceptance.catalogue import scene
+from tests.acceptance.stage import NotApplicable, expect, numbers
+from tests.support.waiting import wait_until
+
+
+@scene
+def depth_is_reported_without_consuming(stage):
+    capabilities = stage.connection.capabilities
+    if not (capabilities.administration or (capabilities.depth_inquiry and capabilities.browse)):
+        raise NotApplicable("queue depth")
+    stage.send(*numbers(12))
+
+    def depth():
+        return json.loads(stage.cli("destinations", "stats", stage.source, "--format=json").splitlines()[-1])["messages_current"]
+
+    wait_until(lambda: depth() == 12, message=lambda: f"Expected a depth of 12, got {depth()}")
+    received = [(message.text, message.redelivered) for message in stage.receive(stage.source, 12)]
+    expect("messages", received, [(number, False) for number in numbers(12)])
+
+
+@scene
+def saved_message_is_restored(stage):
+    file, amount = stage.folder / "saved.jsonl", 2**62 + 1
+    stage.send("<order/>", properties={"amount": amount}, correlation_id="17", reply_to=stage.source)
+    file.write_text(stage.cli("receive", stage.source, "--format=json", "--timeout=30").splitlines()[-1])
+    stage.cli("send", stage.output, str(file), "--saved")
+    stage.cli("send", stage.output, str(file), "--saved", "--reply-to", stage.failed)
+    copy, redirected = stage.receive(stage.output, 2)
+    for message in (copy, redirected):
+        expect("message", (message.text, message.properties["amount"], message.correlation_id), ("<order/>", amount, "17"))
+    expect("saved reply_to", str(copy.reply_to), json.loads(file.read_text())["reply_to"])
+    expect("reply_to was replaced", redirected.reply_to not in (None, copy.reply_to), True)
