@@ -5,6 +5,7 @@ The parsers are imported on first use, to keep startup fast.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
@@ -29,10 +30,8 @@ def is_xml_model_type(hint: Any) -> bool:
     return is_from_library(hint, "pydantic_xml", "BaseXmlModel")
 
 
-@lru_cache(maxsize=256)
-def is_sent_as_xml(kind: type) -> bool:
-    """Return whether the instances of a class are sent as XML text."""
-    return is_element_type(kind) or is_xml_model_type(kind)
+is_sent_as_xml: Callable[[type], bool] = lru_cache(maxsize=256)(lambda kind: is_element_type(kind) or is_xml_model_type(kind))
+"""Returns whether the instances of a class are sent as XML text."""
 
 
 def is_xml_text(body: object) -> bool:
