@@ -60,6 +60,8 @@ def _check_unchanged(record: dict[str, Any], content: PlainContent) -> None:
     if UNREADABLE in content.properties():
         return  # the envelope holds a substitute
     fields = fields_of(Message.received(content, 1))
+    for properties in (fields["properties"], record.get("properties", {})):
+        properties.pop("JMSXDeliveryCount", None)  # it describes the delivery, so the envelope lacks it
     for name in _COMPARED_FIELDS:
         if name in record and _rounded(record[name]) != _rounded(fields[name]):
             raise ConfigurationError(

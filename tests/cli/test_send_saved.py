@@ -7,6 +7,7 @@ import pytest
 import jmsclient
 from jmsclient import Message, MessageKind
 from jmsclient.cli.main import main
+from jmsclient.cli.message_format import format_message
 from jmsclient.message.conversion import WIDTHS
 from jmsclient.message.envelope import encode_body
 
@@ -65,6 +66,12 @@ def test_every_kind_is_restored_exactly_and_without_expiry(saved, reformatted):
     assert (code, log.count("warning"), "saved reply_to" in log) == (0, 1, True), log
     assert list(map(exact, saved.browse("target"))) == list(map(exact, saved.browse("source")))
     assert {message.expiration for message in saved.browse("target")} == {None}
+
+
+@pytest.mark.parametrize("delivery_count", [-1, 3])
+def test_record_of_a_redelivered_message_is_accepted(saved, delivery_count):
+    message = Message.received(saved.browse("source")[0].content, delivery_count)
+    assert saved.send("--saved", text=format_message(message, "json"))[0] == 0
 
 
 def test_reply_to_can_be_replaced(saved):
