@@ -18,7 +18,7 @@ from jmsclient.aio.polled import LoopSlot, PolledReader
 from jmsclient.aio.session_state import SessionState, task_failed
 from jmsclient.aio.waiters import Waiters
 from jmsclient.errors import JmsClientError
-from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure
+from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure, warn_if_generator_closes
 
 RELEASE_DELAY = 0.5
 """Seconds that a consumer keeps its buffered messages for another task after a task ends or a receive is cancelled."""
@@ -119,6 +119,8 @@ class ReceivingTasks:
                 reader.leave_to_session(slot)
                 continue
             raised = task_failed(task) if task.done() else closing_after_failure(slot.handled)
+            if (failed or raised) and slot.arrival is not None and not slot.arrival.settled:
+                warn_if_generator_closes()
             reader.settle_slot(slot, failed=failed or raised)
             task.remove_done_callback(self._task_done_callback)
             del reader.slots[task]

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from jmsclient.destination import display_name
-from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages
+from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages, logger_of
 from jmsclient.transport.contract import Arrival
 
 LossCallback = Callable[[str, Sequence[str | None]], None]
@@ -21,11 +21,18 @@ _EVENTS = {
 """Maps each reason for a message loss to the name, text and log level of its event."""
 
 
-def loss_emitter(area: str, destination: str) -> LossCallback:
-    """Return a callback that emits an event for lost messages. `area` is the event's category, such as "consumer"."""
+def loss_emitter(area: str, destination: str, *, discards_by_policy: bool = False) -> LossCallback:
+    """Return a callback that emits an event for lost messages. `area` is the event's category, such as "consumer".
+
+    With `discards_by_policy`, a large discarded buffer gets one warning, and the events with its ids have the level DEBUG.
+    """
 
     def emit_loss(reason: str, message_ids: Sequence[str | None]) -> None:
         name, text, level = _EVENTS[reason]
+        if discards_by_policy and reason == "unread" and len(message_ids) > MAX_IDS_PER_EVENT:
+            summary = "%d read-ahead messages of %s discarded, as DELIVER_CURRENT requests; their ids are logged at DEBUG"
+            logger_of(area).warning(summary, len(message_ids), display_name(destination))
+            level = logging.DEBUG
         emit_messages(area, name, f"of {display_name(destination)} {text}", message_ids, level=level, destination=destination)
 
     return emit_loss

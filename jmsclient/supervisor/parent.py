@@ -22,6 +22,7 @@ from jmsclient.supervisor.child import ChildCommand, ChildProcess
 from jmsclient.supervisor.control import forward_to_children, remember_request
 from jmsclient.supervisor.plan import attach_urls, distribute_triggers
 from jmsclient.supervisor.slot import ProcessSlot
+from jmsclient.trigger.running import TriggerState
 from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket
 from jmsclient.worker.shutdown import GRACEFUL_STOP, Signals
@@ -72,10 +73,14 @@ class Supervisor:
                     raise ConfigurationError(f"--workers with --http or --control: {NO_FOLDER}")
                 logger_of("worker").warning("a frozen process will not be replaced: %s", NO_FOLDER)
             plan = distribute_triggers(self.worker, settings["workers"])
+            declared = config_of(self.worker).declared()
             for number, names in enumerate(plan, 1):
+                states: dict[str, TriggerState] = {
+                    name: "enabled" if declared[name].get("enabled", True) else "disabled" for name in names
+                }
                 spares = [name for name in names if number > 1 and name in plan[0]]
                 prefix = "" if folder is None else f"{folder}/{number}"
-                assignment = Assignment(triggers=dict.fromkeys(names, "enabled"), spares=spares, urls=urls, socket_prefix=prefix)
+                assignment = Assignment(triggers=states, spares=spares, urls=urls, socket_prefix=prefix)
                 self.slots.append(ProcessSlot(number, self._command, assignment))
             if folder is not None:
                 resources.enter_context(

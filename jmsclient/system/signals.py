@@ -24,6 +24,8 @@ else:
     KILL_SIGNAL = signal.SIGKILL
     STOPPED_EXIT_CODES = (-signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP)
 
+_DELETED = object()
+
 
 def kill_self(number: int) -> None:
     """Send a signal to this process. On Windows, exit at once with code 130."""
@@ -74,16 +76,20 @@ def unblock(numbers: Iterable[int]) -> None:
 def in_signal_handler() -> bool:
     """Return whether a Python signal handler is among the callers.
 
-    Python has no API for this. A handler is recognized by its code if it is still installed, and otherwise by its arguments, which
-    include the frame that it interrupted.
+    Python has no API for this. A handler is recognized by its arguments, which include the frame that it interrupted. An
+    installed handler also counts if it has a signal number or has deleted an argument, but not if the program simply calls it.
     """
     if threading.current_thread() is not threading.main_thread():
         return False
-    installed = {_code_of(handler) for number in signal.valid_signals() if callable(handler := signal.getsignal(number))}
+    installed = {
+        int(number): _code_of(handler) for number in signal.valid_signals() if callable(handler := signal.getsignal(number))
+    }
     frame = inspect.currentframe()
     while frame is not None and (caller := frame.f_back) is not None:
-        if frame.f_code in installed or any(argument is caller for argument in _arguments(frame)):
-            return True
+        for argument in _arguments(frame):
+            is_own_number = type(argument) is int and installed.get(argument) is frame.f_code
+            if argument is caller or is_own_number or (argument is _DELETED and frame.f_code in installed.values()):
+                return True
         frame = caller
     return False
 
@@ -100,5 +106,5 @@ def _arguments(frame: FrameType) -> list[object]:
     if len(names) < 2 and rest is None:
         return []
     values = frame.f_locals
-    extra = values.get(rest or "")
-    return [*map(values.get, names), *(extra if isinstance(extra, tuple) else ())]
+    extra = () if rest is None else values.get(rest)
+    return [*(values.get(name, _DELETED) for name in names), *(extra if isinstance(extra, tuple) else [_DELETED])]

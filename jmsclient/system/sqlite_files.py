@@ -53,7 +53,7 @@ class DatabaseKind:
         if not path.exists() or not path.stat().st_size:
             return
         try:
-            application, version = _read_header(path)
+            application, version, is_cut = _read_header(path)
         except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
             if not os.access(path, os.R_OK):
                 raise StoreError(f"{label} cannot be read: {error}") from error
@@ -61,6 +61,9 @@ class DatabaseKind:
                 return  # A write may be unfinished. The caller checks the format after SQLite has locked and recovered the file.
             raise StoreFormatError(f"{label} is not an SQLite file ({error}) and was not modified; check the path") from error
         self.check_format(path, application, version)
+        # SQLite notices a missing page, but fills a partial one with zeros, so that its rows seem never to have existed.
+        if is_cut and not _has_log(path):
+            raise self.open_error(path, damage_error("it is damaged, because it ends in the middle of a page"))
 
     def open_error(self, path: Path, error: Exception) -> StoreError:
         """Build the error for a file that SQLite or the system failed to open."""
@@ -125,15 +128,28 @@ def _result_code(error: Exception) -> int:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
-def _read_header(path: Path) -> tuple[int, int]:
-    """Read application_id and user_version without locking or changing the file. Raises sqlite3.DatabaseError."""
-    if path.stat().st_size < HEADER_SIZE:
+def _has_log(path: Path) -> bool:
+    """Return whether a write-ahead log or a journal can complete an unfinished write to the file."""
+    with suppress(FileNotFoundError):
+        return Path(f"{path}-journal").exists() or wal_path(path).stat().st_size > 0
+    return False
+
+
+def _read_header(path: Path) -> tuple[int, int, bool]:
+    """Read application_id, user_version and whether a used page is incomplete, without locking or changing the file.
+
+    Raises sqlite3.DatabaseError.
+    """
+    if (size := path.stat().st_size) < HEADER_SIZE:
         raise sqlite3.DatabaseError("it is shorter than a header")
     with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
         # A checkpoint writes the header first, so the header may count pages that are still only in the write-ahead log, which
         # this connection ignores. Without the pragma, SQLite reports such a file as corrupt.
         connection.execute("PRAGMA writable_schema = ON")
-        return tuple(connection.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version"))
+        names = ("application_id", "user_version", "page_size")
+        application, version, page_size = (connection.execute(f"PRAGMA {name}").fetchone()[0] for name in names)
+        is_cut = size % page_size > 0 and size < page_size * connection.execute("PRAGMA page_count").fetchone()[0]
+        return application, version, is_cut
 
 
 def record_name(connection: sqlite3.Connection, path: Path) -> None:

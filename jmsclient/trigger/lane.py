@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from jmsclient.clock import Clock
-from jmsclient.destination import ReadAheadAllowed, display_name
+from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, display_name
 from jmsclient.errors import HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
@@ -101,6 +101,7 @@ class Lane:
         )
         # Check the event level only once, because a worker opens its journal before it starts its triggers.
         is_journaled = is_event_enabled("trigger", logging.DEBUG)
+        discards = declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,
@@ -109,7 +110,7 @@ class Lane:
             clock=clock,
             on_arrival=wakeup.wake,
             on_closed=lambda _: wakeup.wake(),
-            on_discard=loss_emitter("trigger", declaration.destination.address),
+            on_discard=loss_emitter("trigger", declaration.destination.address, discards_by_policy=discards),
             on_lost=unseen.lost,
             on_batch=partial(_log_buffered, declaration.name) if is_journaled else None,
             records_hand_over=capabilities.records_hand_over,

@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Mapping
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
@@ -24,7 +24,7 @@ from jmsclient.events import emit
 from jmsclient.jms.read_ahead import ReadAhead
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.options import DefaultReadAhead, check_seconds
-from jmsclient.prefetch.buffer import GAUGE_NAMES
+from jmsclient.prefetch.buffer import GAUGE_NAMES, BufferCounters
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.openings import SessionLimitError
@@ -37,7 +37,7 @@ from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.lane import OPEN_TIMEOUT, Lane
 from jmsclient.trigger.lane_pool import LanePool
 from jmsclient.trigger.pipeline.loop import Pipeline
-from jmsclient.trigger.pipeline.shutdown import TriggerReport
+from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE, TriggerReport
 from jmsclient.trigger.pipeline.suspension import APPLICATION, RETRY_FAILURE
 from jmsclient.trigger.state.counters import Counters, total
 from jmsclient.trigger.state.lane_group import LaneGroup
@@ -100,6 +100,11 @@ class RunningTrigger:
         self._pools: tuple[LanePool, ...] = ()
         self._closed_buffers: dict[str, int] = {}
         """The counters of the buffers that were closed when the trigger was disabled."""
+        if state == "disabled" and not declaration.enabled:
+            self._disabled = True
+            self._closed_buffers = {counter.name: 0 for counter in fields(BufferCounters)}
+            self._emit("disabled", "starts disabled (enabled=False), and takes no messages until it is resumed", "settings")
+            return
         try:
             self._open(None if state == "enabled" else "operator")
         except BaseException:
@@ -217,6 +222,17 @@ class RunningTrigger:
         return tuple(lane for pool in self._pools for lane in pool.lanes)
 
     @property
+    def _first_lane(self) -> Lane:
+        if not self._pools:
+            raise IllegalStateError(f"trigger {display_name(self.declaration.name)!r} has enabled=False: resume it first")
+        return self._lanes[0]
+
+    @property
+    def error_destination(self) -> Destination | None:
+        """The destination of the trigger's dead letters, if it is known (not for applications)."""
+        return self.pipeline.error_destination if self._pools else self.declaration.error_destination
+
+    @property
     def streams(self) -> set[Destination]:
         """The destinations that the broker reports as streams (not for applications)."""
         return {lane.stream for lane in self._lanes if lane.stream is not None}
@@ -224,7 +240,7 @@ class RunningTrigger:
     @property
     def pipeline(self) -> Pipeline:
         """The pipeline of the first lane. For a disabled trigger, the pipeline that ran last."""
-        return self._lanes[0].pipeline
+        return self._first_lane.pipeline
 
     @property
     def pipelines(self) -> list[Pipeline]:
@@ -234,7 +250,7 @@ class RunningTrigger:
     @property
     def read_ahead(self) -> ReadAhead:
         """The read ahead state and buffer counters, with `explain()`. For a transacted trigger, those of its first session."""
-        return self._lanes[0].read_ahead
+        return self._first_lane.read_ahead
 
     @property
     def state(self) -> TriggerState:
@@ -342,11 +358,15 @@ class RunningTrigger:
             pool.set_suspended(True, lambda pipeline: pipeline.suspend(actor))
 
     def resume(self, actor: str = "application") -> None:
-        """Resume after `suspend` or exhausted retries. A suspension caused by a history outage ends by itself.
+        """Resume after `suspend`, exhausted retries or `suspend_after`. A suspension caused by a history outage ends by itself.
+
+        A trigger with `enabled=False` is enabled, which blocks and raises as `enable` does.
 
         Args:
             actor: Who made the change, for the event log.
         """
+        if self._disabled and not self.declaration.enabled:
+            self.enable(actor)
         for pool in self._pools:
             pool.set_suspended(False, lambda pipeline: pipeline.resume(actor))
 
@@ -451,7 +471,8 @@ class RunningTrigger:
             for pool in pools:
                 pool.freeze()
                 for lane in pool.lanes:
-                    lane.pipeline.stop(0.0)
+                    # A lane that reads ahead may already have taken messages, which only it can handle.
+                    lane.pipeline.stop(self._clock.deadline(DEFAULT_GRACE) if lane.plan.read_ahead.used else 0.0)
                     lane.join()
             raise
         previous = self.buffer
@@ -480,7 +501,8 @@ class RunningTrigger:
         with self._state_lock:
             self._is_closing = True
             self._freeze()
-            report = TriggerReport.combine(list(map(Lane.join, self._all_lanes())))
+            empty = TriggerReport(trigger=self.declaration.name, finished=0, released=0, discarded=0, unfinished=0)
+            report = TriggerReport.combine([empty, *map(Lane.join, self._all_lanes())])
         self._publisher.close()
         return report
 

@@ -103,7 +103,9 @@ def log_subscriptions(declaration: Declaration, capabilities: Capabilities) -> N
     """Log the trigger's durable subscriptions. If it has a durable history but no subscription, warn of what it will miss."""
     name = declaration.name
     for topic, subscription in subscriptions_of(declaration, capabilities).items():
-        text = f"trigger {display_name(name)!r} consumes the durable subscription {subscription!r} of {display_name(topic)}"
+        text = (
+            f"trigger {display_name(name)!r} is configured for the durable subscription {subscription!r} of {display_name(topic)}"
+        )
         is_unchecked = declaration.adopt is not None and not capabilities.verifies_subscriptions
         if is_unchecked:
             text += f"; {adoption_risk(declaration.selector, no_local=declaration.no_local)}"

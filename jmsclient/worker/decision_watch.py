@@ -37,7 +37,7 @@ class DecisionWatch:
             self._poll()
 
     def _poll(self) -> None:
-        pipelines = {trigger.declaration.name: trigger.pipeline for trigger in self._triggers if trigger.pipeline.alive}
+        pipelines = {trigger.declaration.name: pipeline for trigger in self._triggers for pipeline in trigger.pipelines[:1]}
         try:
             decided = set(self._history.triggers_with_decisions(list(pipelines)))
         except Exception:  # noqa: BLE001  # each pipeline then polls by itself, and handles the error

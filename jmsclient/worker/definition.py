@@ -73,10 +73,16 @@ class TriggerSettings(TypedDict, total=False):
     on_retry_failure: OnRetryFailure
     """After the last retry, "throw" (default) applies `on_error`. "suspend" requeues the message as New and suspends the
     trigger until `monitor` returns True or `RunningTrigger.resume` is called."""
+    suspend_after: int | None
+    """Suspend the trigger after this many messages in a row have finally failed, until `monitor` returns True or
+    `RunningTrigger.resume` is called. Default: None."""
+    enabled: bool
+    """With False, the trigger starts disabled, and opens no consumer until it is resumed. Default: True."""
     max_deliveries: int
     """The maximum delivery count. A message that exceeds it is not passed to the handler. Default: 100."""
     non_persistent: NonPersistentPolicy
-    """With "bypass", non-persistent messages skip duplicate detection and are read ahead. Default: "check"."""
+    """How a trigger with a history treats non-persistent messages. "check" (default) detects duplicates and prevents read ahead,
+    "read_ahead" detects duplicates and allows read ahead, and "bypass" allows read ahead without duplicate detection."""
     concurrency: int
     """The maximum number of simultaneous handler calls. Default: the setting `concurrency`, else 1."""
     ordered: bool
@@ -107,7 +113,7 @@ class TriggerSettings(TypedDict, total=False):
     middleware: Sequence[Middleware]
     """The middleware around handler calls and sends. It runs inside the worker's middleware, and the first entry is outermost."""
     monitor: Callable[[], bool] | None
-    """Returns True when a trigger suspended by `on_retry_failure` may resume."""
+    """Returns True when a trigger suspended by `on_retry_failure` or `suspend_after` may resume."""
     transacted: bool
     """Commit each call's sends and acknowledgement in one broker transaction, or roll back if it raises. The handler may take a
     `Session`, or an `aio.Session` if it is async. Default: False."""

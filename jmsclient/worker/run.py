@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+from _thread import get_ident
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack
 from dataclasses import replace
@@ -132,6 +133,8 @@ class WorkerRun:
         self._heartbeat: Heartbeat | None = None
         self._namespace_guard: NamespaceGuard | None = None
         self._is_closed = False
+        self.busy_thread = thread
+        """The id of the thread that is starting a blocking run, or stopping any run. A stop on that thread would interrupt it."""
 
     @property
     def running(self) -> bool:
@@ -188,6 +191,7 @@ class WorkerRun:
         except BaseException:
             self.stop(self.requested_grace if self.triggers else 0.0)  # the open triggers may already run handlers
             raise
+        self.busy_thread = None
         if not self._blocking:
             _started_runs.add(self)
         work = ", ".join(map(display_name, self.triggers)) or "no trigger, and only relays the outbox"
@@ -373,7 +377,7 @@ class WorkerRun:
             request_timeout=self._config.options.request_timeout,
             watchdog=self._watchdog,
             default_read_ahead=self._config.options.default_read_ahead,
-            state=self._config.initial_states.get(declaration.name, "enabled"),
+            state=self._config.initial_states.get(declaration.name, "enabled" if declaration.enabled else "disabled"),
             urls=self._urls,
             resources=self._resources,
         )
@@ -396,7 +400,7 @@ class WorkerRun:
     def _resume_triggers_with_monitor(self, monitor: Callable[[], bool] | None) -> None:
         """Resume all triggers that use this monitor function, because it has returned True (TR-60). Runs on a pipeline's thread."""
         for trigger in list(self.triggers.values()):
-            if trigger.declaration.monitor == monitor:
+            if trigger.declaration.monitor == monitor and trigger.state != "disabled":
                 trigger.resume("monitor")
 
     # -- stopping ---------------------------------------------------------------------------------------------------
@@ -415,21 +419,28 @@ class WorkerRun:
     def stop(self, grace: float | None) -> StopReport:
         """Wait for the handlers and close everything. Idempotent. An exception ends the grace period and propagates."""
         try:
+            self.busy_thread = get_ident()
             report = self._close(grace)
-            for line in report.lines():
-                emit("worker", "stopped", line, level=logging.DEBUG, worker=self._name)
+            self._log_stop(report)
         except BaseException:
-            self._close(0.0)
+            self._log_stop(self._close(0.0))
             raise
         finally:
+            self.busy_thread = None
             self._stop_journal()
-        if self.thread is not None:
+            self._wakeup.wake()  # a signal handler may have called this method during `wait`
+        if self.thread is not None and (report.triggers or report.errors):  # a repeated stop has nothing to report
             self.report = report
         return report
 
+    def _log_stop(self, report: StopReport) -> None:
+        for trigger, line in zip(report.triggers, report.lines(), strict=True):
+            level = logging.WARNING if trigger.unfinished or trigger.cut_short else logging.DEBUG
+            emit("worker", "stopped", line, level=level, worker=self._name)
+
     def finish(self) -> None:
         """Record that `Worker.run` is returning, and wake the threads in `join`."""
-        self.thread = None
+        self.thread = self.busy_thread = None
         self._finished.wake()
 
     def join(self) -> StopReport:

@@ -23,6 +23,7 @@ from jmsclient.errors import describe_error, printable
 from jmsclient.system.lifeline import VARIABLE, read_byte
 from jmsclient.system.signals import HANGUP_SIGNALS, STOP_SIGNALS, is_unhandled, kill_self, restore_default
 from jmsclient.system.stream_guard import StreamGuard
+from jmsclient.worker.exit_blockers import warn_of_exit_blockers
 from jmsclient.worker.signal_handlers import HANGUP_ECHO as HANGUP_ECHO
 from jmsclient.worker.signal_handlers import INTERRUPTED as INTERRUPTED
 from jmsclient.worker.signal_handlers import StopSignalHandlers
@@ -117,4 +118,6 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
     lines += [line_of(logging.ERROR, f"{type(error).__name__}: {describe_error(error)}") for error in report.errors]
     for line in lines:
         print(f"{line}\n", end="", file=sys.stderr)  # a single write, because other workers share stderr
+    if signals.requests:
+        warn_of_exit_blockers()
     return signals.exit_code(clean=report.clean)

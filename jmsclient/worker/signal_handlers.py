@@ -96,6 +96,8 @@ class RaisingSignalHandlers(StopSignalHandlers):
     def __init__(self, *, blocks_loop: bool) -> None:
         super().__init__()
         self._blocks_loop = blocks_loop
+        self.graceful_exit = SystemExit(0)
+        """The exception of a first SIGTERM, as opposed to the program's own `sys.exit`."""
 
     @classmethod
     def after_interrupt(cls) -> Self:
@@ -137,7 +139,7 @@ class RaisingSignalHandlers(StopSignalHandlers):
     def _on_request(self, number: int) -> None:
         if number == signal.SIGINT:
             raise KeyboardInterrupt
-        raise SystemExit(0 if self._received == 1 else INTERRUPTED)
+        raise self.graceful_exit if self._received == 1 else SystemExit(INTERRUPTED)
 
 
 def _belongs_to_loop(handler: object) -> bool:

@@ -138,7 +138,7 @@ def apply_command(trigger: RunningTrigger, command: str, actor: str, *, grace: f
 def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
     declaration, buffer, totals = trigger.declaration, trigger.buffer, trigger.totals
     destinations = [declaration.destination] if declaration.join is None else declaration.join.destinations
-    error_destination = trigger.pipeline.error_destination
+    error_destination = trigger.error_destination
     durations = sorted(seconds for pipeline in trigger.pipelines for seconds in pipeline.durations.copy())
     runs = [
         LongRun(id=item.id, token=item.token, seconds=age, where=location)

@@ -45,6 +45,7 @@ from jmsclient.worker.config import Lifespan, WorkerConfig
 from jmsclient.worker.connector import StoppedEarly
 from jmsclient.worker.definition import TriggerSettings
 from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
+from jmsclient.worker.exit_blockers import warn_of_exit_blockers
 from jmsclient.worker.registry import Function
 from jmsclient.worker.router import Router, registry_of
 from jmsclient.worker.run import WorkerRun
@@ -262,6 +263,9 @@ class Worker:
             raise IllegalStateError("stop() would block the handlers' event loop: leave `async with`, or call request_stop()")
         if any(trigger.in_handler for trigger in list(run.triggers.values())):
             raise IllegalStateError("stop() waits for running handlers, so a handler cannot call it: call request_stop()")
+        if run.busy_thread == get_ident():  # a signal handler cannot wait for the start or stop that it has interrupted
+            self.request_stop(timeout)
+            return run.report
         if run.thread in (None, get_ident()):
             return run.stop(timeout)
         self.request_stop(timeout)
@@ -272,7 +276,8 @@ class Worker:
 
         An unreachable broker is retried according to `reconnect`. Permanent errors, such as a wrong password, are raised at
         once. An exception such as KeyboardInterrupt stops the worker gracefully and propagates. On the main thread, SIGTERM
-        does the same with SystemExit, unless the program handles that signal. In a coroutine, use `async with worker` instead.
+        does the same with SystemExit, unless the program handles that signal. The exit code is 1 if the stop was not clean.
+        In a coroutine, use `async with worker` instead.
 
         Returns:
             What happened to each trigger's messages during the stop.
@@ -284,8 +289,14 @@ class Worker:
         blocks_loop = running_loop() is not None
         if blocks_loop and not self._runs_in_this_process():  # a running worker raises an error instead
             warnings.warn(RUN_IN_LOOP_TEXT, RuntimeWarning, stacklevel=2)
-        with RaisingSignalHandlers(blocks_loop=blocks_loop):
-            return self._run_until_stopped(lambda: None)
+        with RaisingSignalHandlers(blocks_loop=blocks_loop) as signals:
+            try:
+                return self._run_until_stopped(lambda: None)
+            except SystemExit as request:
+                warn_of_exit_blockers()
+                if request is signals.graceful_exit and not self._run.report.clean:
+                    raise SystemExit(1) from None
+                raise
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until a stop is requested or the connection is permanently lost.
@@ -393,10 +404,10 @@ class Worker:
                 run.unblock_application()
                 self.wait()
             finally:  # also after an exception such as KeyboardInterrupt
-                report = self.stop(run.requested_grace)
+                self.stop(run.requested_grace)
             if run.connection_error is not None:
                 raise run.connection_error
-            return report
+            return run.report
         finally:
             run.finish()
 

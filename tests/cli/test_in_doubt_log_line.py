@@ -54,8 +54,7 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
     [
         (None, "redelivered", "in-doubt list --trigger orders"),
         ("a\nb $HOME", "abandoned", r"in-doubt show 'a\nb $HOME' --trigger orders"),
-        ("7", "abandoned", "--duplicate does not send them"),
-        ("7", "abandoned", "only if the handler's work commits in the history's database"),
+        ("7", "abandoned", "outgoing messages may be unsent"),
         ("7", "send_in_doubt", "`decide --send-again`"),
     ],
 )

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
 import pytest
 
-from jmsclient import AcknowledgeMode, Connection, MessageConsumer, Session, connect
+from jmsclient import AcknowledgeMode, Connection, MessageConsumer, Session, aio, connect
+from jmsclient.jms.receiving.loop_settlement import _warn_of_closed_generator
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("IF-39")
@@ -230,3 +232,57 @@ def test_error_that_a_test_runner_recorded_is_no_failure(shop: Shop, monkeypatch
     monkeypatch.setattr(sys, "last_value", caught.value, raising=False)
     monkeypatch.setattr(sys, "last_traceback", caught.tb, raising=False)
     assert shop.left() == ACKNOWLEDGED
+
+
+@pytest.mark.parametrize("arguments", [(), (None, None), (0, None), (signal.SIGTERM, None)])
+def test_direct_call_of_a_signal_handler_is_an_ordinary_close(shop, arguments):
+    def shutdown(*_):
+        shop.connection.close()
+
+    previous = signal.signal(signal.SIGTERM, shutdown)
+    try:
+        for _ in shop.consumer:
+            shutdown(*arguments)
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+    assert shop.left() == ACKNOWLEDGED
+
+
+@pytest.mark.parametrize("block", [closing, lambda connection: connection], ids=["close", "with"])
+@pytest.mark.parametrize(("acknowledges", "left", "warnings"), [(False, RETURNED, 1), (True, ACKNOWLEDGED, 0)])
+def test_closed_generator_warns_if_its_message_returns(shop, caplog, block, acknowledges, left, warnings):
+    def orders():
+        with block(shop.connection):
+            yield from shop.consumer
+
+    _warn_of_closed_generator.cache_clear()
+    with closing(orders()) as messages:
+        message = next(messages)
+        if acknowledges:
+            message.acknowledge()
+    assert (shop.left(), caplog.text.count("message.acknowledge()")) == (left, warnings)
+
+
+@pytest.mark.parametrize("is_collected", [False, True])
+def test_closed_async_generators_warn_once(shop, caplog, is_collected):
+    async def orders():
+        async with aio.connect("embedded:loop-settlement") as connection:
+            session = await connection.create_session()
+            consumer = await session.create_consumer("Q")
+            async for message in consumer:
+                yield message
+
+    async def take_one():
+        messages = orders()
+        await anext(messages)
+        if not is_collected:
+            await messages.aclose()
+        del messages
+        await asyncio.sleep(0)  # the loop starts a task that closes a collected generator
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+    _warn_of_closed_generator.cache_clear()
+    shop.connection.close()
+    for _ in range(2):
+        asyncio.run(take_one())
+    assert (shop.left(), caplog.text.count("message.acknowledge()")) == (RETURNED, 1)

@@ -9,10 +9,12 @@ from uuid import uuid4
 import pytest
 
 from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient.errors import InvalidDestinationError
 from jmsclient.history import open_history
 from jmsclient.history.entries import Command
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
+from jmsclient.trigger.lane_pool import LanePool
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("RA-16")
@@ -106,3 +108,37 @@ def test_default_grace_ends_if_only_a_history_write_is_left(backend, switchable,
         wait_until(lambda: worker.triggers["t"].state == "suspended")
         report = worker.stop()
     assert (report.clean, report.triggers[0].unfinished) == (False, 1)
+
+
+def test_large_buffer_under_deliver_current_gives_one_warning(jms, caplog, events):
+    worker = Worker(history=None)
+    worker.trigger("prices?RAALD=YES&RACP=DELIVER_CURRENT", name="t", on_retry_failure="suspend")(fail)
+    with connect(jms.url) as connection:
+        connection.create_session().create_producer("prices", persistent=False).send_many(["1"] * 120)
+    jms.run(worker)
+    wait_until(lambda: worker.triggers["t"].state == "suspended" and worker.triggers["t"].buffer["buffered"] == 120)
+    worker.stop()
+    (warning,) = [record.message for record in caplog.records if record.levelname == "WARNING" and "discarded" in record.message]
+    assert warning.startswith("120 read-ahead messages of prices")
+    assert sum(len(event.fields["message_ids"]) for event in events if event.name == "discarded") == 120
+
+
+def test_failed_start_of_a_join_runs_the_messages_that_its_first_lane_took(prices, monkeypatch):
+    seen, opened, open_pool = [], [], LanePool.open
+
+    def open_only_the_first(pool):
+        if opened:
+            wait_until(lambda: opened[0].buffer["fetched"] == len(PRICES))
+            raise InvalidDestinationError("rates")
+        open_pool(pool)
+        opened.append(pool)
+
+    @prices.worker.join(["prices?RAALD=YES", "rates"], "or", "key", name="t", non_persistent="read_ahead")
+    def store(price: str) -> None:
+        wait_until(lambda: opened and opened[0].lanes[0].pipeline._parts.shutdown.requested)
+        seen.append(price)
+
+    monkeypatch.setattr(LanePool, "open", open_only_the_first)
+    with pytest.raises(InvalidDestinationError):
+        prices.worker.start()
+    assert seen == PRICES

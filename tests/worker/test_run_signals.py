@@ -4,7 +4,8 @@ import asyncio
 import signal
 import sys
 import threading
-from contextlib import nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from uuid import uuid4
 
 import pytest
@@ -162,3 +163,51 @@ def test_run_works_outside_the_main_thread():
 def test_script_that_ends_with_a_started_worker_gets_a_warning(tmp_path, end, warns):
     script = f"import jmsclient\nworker = jmsclient.Worker('embedded:')\nworker.trigger('q')(lambda: None)\nworker.start()\n{end}"
     assert ("worker.run()" in run_python("-c", script, folder=tmp_path).stderr) is warns
+
+
+@pytest.mark.parametrize("moments", [["wait"], ["start"], ["wait", "stop"]])
+def test_stop_in_a_signal_handler_ends_run(monkeypatch, moments):
+    def signal_at(moment):
+        if moment in moments:
+            signal.raise_signal(signal.SIGTERM)
+
+    @contextmanager
+    def lifespan():
+        signal_at("start")
+        yield
+        signal_at("stop")
+
+    worker = Worker(f"embedded:{uuid4().hex}", lifespan=lifespan)
+    worker.trigger("orders")(lambda: None)
+    wait = worker.wait
+    monkeypatch.setattr(worker, "wait", lambda: signal_at("wait") or wait(TIMEOUT) or pytest.fail("run() was not woken"))
+    signal.signal(signal.SIGTERM, lambda *_: worker.stop())
+    report = worker.run()
+    assert (report.clean, len(report.triggers), worker.running) == (True, moments.count("wait"), False)
+
+
+@pytest.mark.parametrize(("handler", "code"), [(signal.SIG_DFL, 1), (lambda *_: sys.exit(0), 0)], ids=["default", "own"])
+def test_unfinished_handler_is_reported_after_sigterm(signalled, monkeypatch, caplog, handler, code):
+    worker, finished = signalled(signal.SIGTERM)
+    release_handler = worker.stop
+    monkeypatch.setattr(worker, "stop", lambda _: Worker.stop(worker, 0))
+    signal.signal(signal.SIGTERM, handler)
+    with pytest.raises(SystemExit) as caught:
+        worker.run()
+    release_handler(0)
+    wait_until(lambda: finished)
+    assert caught.value.code == code
+    assert [record.levelname for record in caplog.records if "1 unfinished" in record.message] == ["WARNING"]
+
+
+def test_sigterm_names_the_threads_that_keep_the_process_alive(signalled, caplog):
+    (worker, _), done = signalled(signal.SIGTERM), threading.Event()
+    with ThreadPoolExecutor(1, "idle-pool") as idle, ThreadPoolExecutor(1, "busy-pool") as busy:
+        idle.submit(int).result()
+        busy.submit(done.wait, TIMEOUT)
+        for name in ("rates", "daemonic"):
+            threading.Thread(target=done.wait, args=[TIMEOUT], name=name, daemon=name == "daemonic").start()
+        with pytest.raises(SystemExit):
+            worker.run()
+        done.set()
+    assert [name for name in ("idle-pool", "busy-pool", "rates", "daemonic") if name in caplog.text] == ["busy-pool", "rates"]

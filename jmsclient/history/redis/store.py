@@ -100,6 +100,8 @@ class RedisHistory(PagedHistory):
         namespace = self._set_namespace(namespace)
         if isinstance(client, redis.RedisCluster):
             raise ConfigurationError("RedisHistory does not take a RedisCluster client; use a redis+cluster:// URL")
+        if isinstance(client, redis.Redis) and client.get_encoder().decode_responses:
+            raise ConfigurationError("RedisHistory stores bytes; give it a client of its own, without decode_responses=True")
         self._servers: Servers = client if isinstance(client, Servers) else SingleServer(client)
         self._connections = ConnectionManager(self._servers)
         self._keys = KeyLayout(namespace, is_cluster=self._servers.is_cluster)

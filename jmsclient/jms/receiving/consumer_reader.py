@@ -20,7 +20,7 @@ from typing import TypeVar
 from jmsclient.errors import JmsClientError, MessageFormatError
 from jmsclient.jms.receiving.consumer_demand import DRAIN_TIMEOUT
 from jmsclient.jms.receiving.consumer_feed import SKIP_EXPIRED_TIMEOUT, ConsumerFeed
-from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure
+from jmsclient.jms.receiving.loop_settlement import LoopAcknowledger, closing_after_failure, warn_if_generator_closes
 from jmsclient.message import Message
 from jmsclient.system.signals import in_signal_handler
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Outcome
@@ -348,6 +348,8 @@ class BlockingReader(ConsumerReader):
             self._session.unacknowledged.append(current)  # this keeps the receiver open until the message is settled (IF-27)
 
     def retry_current(self) -> None:
+        if (current := self._current) is not None and not current.settled:
+            warn_if_generator_closes()
         self._settle_current(RETRY)
 
     def recover_current(self, delay: float) -> list[Arrival]:

@@ -6,7 +6,10 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any
+
+from jmsclient.events import logger_of
 
 
 def closing_after_failure(handled: BaseException | None) -> bool:
@@ -25,6 +28,20 @@ def closing_after_failure(handled: BaseException | None) -> bool:
         if not (isinstance(context, SystemExit) and context.code in (0, None)):
             return True
     return False
+
+
+def warn_if_generator_closes() -> None:
+    """Warn once per process if a loop's message returns to its queue because the generator around the loop is being closed."""
+    if isinstance(sys.exception(), GeneratorExit):
+        _warn_of_closed_generator()
+
+
+@cache
+def _warn_of_closed_generator() -> None:
+    logger_of("consumer").warning(
+        "a generator closed its consumer before the last message that it yielded was acknowledged, so that message will be "
+        "redelivered. A generator cannot tell `break` from an error: call message.acknowledge() before you leave the loop"
+    )
 
 
 def _fatal_exception() -> BaseException | None:

@@ -181,7 +181,7 @@ def _state_problems(trigger: Json) -> Iterator[Problem]:
         yield Problem(key, "wrong", title, "Its history is not responding. It resumes automatically.", about=row_key)
     elif reason == "retry_failure":
         yield Problem(
-            key, "wrong", title, "Its retries are exhausted. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
+            key, "wrong", title, "Its messages keep failing. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
         )
     elif state != "enabled":
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)

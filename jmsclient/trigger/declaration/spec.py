@@ -81,6 +81,8 @@ class Declaration:
     micro_batch: int = 1
     retry: Retry | None = None
     on_retry_failure: OnRetryFailure = "throw"
+    suspend_after: int | None = None
+    enabled: bool = True
     max_deliveries: int = 100
     non_persistent: NonPersistentPolicy = "check"
     concurrency: int = 1
@@ -131,8 +133,8 @@ class Declaration:
         check_choice("history_unavailable", self.history_unavailable, ("suspend", "resolver", "in_doubt", "run"))
         check_choice("on_retry_failure", self.on_retry_failure, ("throw", "suspend"))
         check_choice("non_persistent", self.non_persistent, ("check", "read_ahead", "bypass"))
-        for setting, value in (("transacted", self.transacted), ("ordered", self.ordered), ("outbox", self.outbox)):
-            if not isinstance(value, bool):
+        for setting in ("transacted", "ordered", "outbox", "enabled"):
+            if not isinstance(value := getattr(self, setting), bool):
                 raise ConfigurationError(f"{setting}={value!r}: expected True or False")
         convert_seconds(self, "history_ttl", minimum=0.001)
         convert_seconds(self, "lease", minimum=0.001)
@@ -140,6 +142,7 @@ class Declaration:
         check_count("max_deliveries", self.max_deliveries, minimum=1)
         check_count("concurrency", self.concurrency, minimum=1)
         check_count("prefetch", self.prefetch, minimum=1, allow_none=True)
+        check_count("suspend_after", self.suspend_after, minimum=1, allow_none=True)
         check_count("batch", self.batch, minimum=1)
         if self.lease >= self.history_ttl:
             raise ConfigurationError(
@@ -148,8 +151,10 @@ class Declaration:
             )
         if self.history_unavailable == "resolver" and self.resolver is None:
             raise ConfigurationError(f"trigger {display_name(self.name)!r}: history_unavailable='resolver' needs a resolver=")
-        if self.monitor is not None and self.on_retry_failure != "suspend":
-            raise ConfigurationError(f"trigger {display_name(self.name)!r}: monitor= requires on_retry_failure='suspend'")
+        if self.monitor is not None and self.on_retry_failure != "suspend" and self.suspend_after is None:
+            raise ConfigurationError(
+                f"trigger {display_name(self.name)!r}: monitor= requires on_retry_failure='suspend' or suspend_after="
+            )
         self._check_timing()
         self._check_functions()
         self._check_order()

@@ -84,7 +84,7 @@ def build_pipeline(
     executor = _build_executor(context, source, publisher, waker)
     sends = PendingSends(declaration, publisher.queue, waker.wake)
     dead_letters = DeadLetterSender(declaration.name, context.clock, publisher.dead_letter, waker.wake)
-    in_flight = InFlight(declaration, source.unseen, lane_group.duplicate_waiters)
+    in_flight = InFlight(declaration, source.unseen, lane_group.duplicate_waiters, lane_group.failure_streak)
     settlements = Settlements(
         context,
         in_flight,

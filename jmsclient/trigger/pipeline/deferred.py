@@ -17,6 +17,7 @@ from itertools import count
 
 from jmsclient.destination import display_name
 from jmsclient.events import emit
+from jmsclient.history.owner import is_dead
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
@@ -98,7 +99,7 @@ class DeferredMessages:
         if self._pause_if_full():
             self._settlements.release(item, outcome)
             return
-        self._report_blocking(item, wait, "failed and will be redelivered")
+        self._report_blocking(item, wait, has_failed=True)
         self._in_flight.untrack(item)
         due = min(self._clock.monotonic() + wait, self._release_at(item.arrival))
         heapq.heappush(self._failed, (due, next(self._sequence), item, outcome))
@@ -109,8 +110,7 @@ class DeferredMessages:
         if self._pause_if_full():
             self._settlements.queue_settlement(arrival, RELEASE, head=True)
             return
-        owner = None if item.entry is None else item.entry.owner
-        self._report_blocking(item, delay, f"is running in {owner or 'another worker'} and will be checked again")
+        self._report_blocking(item, delay, has_failed=False)
         key = (item.id, item.source)
         self._in_flight.duplicate_waiters.add(key, self._on_original_ended)
         if self._has_just_ended(item):
@@ -165,7 +165,7 @@ class DeferredMessages:
             deadlines.append(0.0 if self._ended_keys else self._duplicates[0][0])
         return deadlines
 
-    def _report_blocking(self, item: WorkItem, seconds: float, description: str) -> None:
+    def _report_blocking(self, item: WorkItem, seconds: float, *, has_failed: bool) -> None:
         """Log, once per message, that the message blocks later ones and for how long (TR-62, TR-71)."""
         message_id = item.arrival.content.message_id
         if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported_ids:
@@ -174,7 +174,14 @@ class DeferredMessages:
         name, order_key = self._declaration.name, self._declaration.order_key
         others = "all others" if order_key is None else f"others with the same {order_key!r}"
         lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
-        lease_hint = "" if lease_left is None else f"; if that worker dies, its lease ends in {lease_left:.0f} s"
+        owner, lease_hint = None if item.entry is None else item.entry.owner, ""
+        if has_failed:
+            description = "failed and will be redelivered"
+        elif owner and is_dead(owner):
+            description = f"was running in {owner} when that worker died, and will be checked again"
+        else:
+            description = f"is running in {owner or 'another worker'} and will be checked again"
+            lease_hint = "" if lease_left is None else f"; if that worker dies, its lease ends in {lease_left:.0f} s"
         text = (
             f"trigger {display_name(name)!r} keeps its order: {others} wait for message {message_id}, "
             f"which {description} in {seconds:.3g} s{lease_hint}"

@@ -89,31 +89,35 @@ class CallResults:
                 self._resolver_ended(job)
             else:
                 for item in job.items:
-                    self._fail(item)
+                    self._fail(item, among_successes=bool(succeeded or sending))
 
     def collect_sends(self) -> None:
         """Act on the calls whose sends have been confirmed or have failed."""
         items = self._sends.collect()
-        self._complete([item for item in items if item.call.error is None])
+        succeeded = [item for item in items if item.call.error is None]
+        self._complete(succeeded)
         for item in items:
             if item.call.error is not None:
-                self._fail(item)
+                self._fail(item, among_successes=bool(succeeded))
 
     def _complete(self, items: list[WorkItem]) -> None:
         if items:
             in_flight = self._in_flight
             if in_flight.failures.ongoing_errors:
                 in_flight.failures.ongoing_errors.clear()
+            if in_flight.failure_streak.ids:
+                in_flight.failure_streak.reset()
             if self._counters.retrying:
                 self._failure_policy.report_retry_successes(items)
             in_flight.finished += len(items)
             self._durations.append(self._clock.monotonic() - items[0].started)
             self._completions.complete_all(items)
 
-    def _fail(self, item: WorkItem) -> None:
+    def _fail(self, item: WorkItem, *, among_successes: bool) -> None:
         call = item.call
         assert call.error is not None
         item.restore_message()
+        item.failed_among_successes = among_successes
         if call.state is CANCELLED:
             self._shutdown.release_cancelled(item)
         elif call.state is FAILED and call.failed_in is CallPhase.HANDLER and is_from_stopped_subprocess(call.error):

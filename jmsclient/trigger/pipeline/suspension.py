@@ -89,8 +89,8 @@ class Suspension:
             self.release_buffer()
 
     def retries_exhausted(self, reason: str) -> None:
-        """Suspend this lane because retries are exhausted."""
-        self.begin(RETRY_FAILURE, f"retries are exhausted ({reason})")
+        """Suspend this lane because retries are exhausted, or `suspend_after` is reached."""
+        self.begin(RETRY_FAILURE, reason)
 
     def suspend_all_lanes(self, reason: str) -> None:
         """Suspend the whole trigger because retries are exhausted in this lane.
@@ -119,6 +119,8 @@ class Suspension:
             return
         self._reasons.remove(reason)
         self._put_back = []
+        if reason == RETRY_FAILURE:
+            self.lane_group.failure_streak.reset()
         if self.lane_group.suspended.end(reason, self):
             emit(
                 "trigger",

@@ -380,7 +380,7 @@ class DuplicatePolicy:
         )
         decision = self._resolver_decision(item, pending_decision, call)
         if isinstance(call.error, TransientError) and self._declaration.on_retry_failure == "suspend":
-            self._suspend(describe_error(call.error))
+            self._suspend(f"its resolver failed ({describe_error(call.error)})")
             if not self.disposal.is_only_copy(item):
                 return Redeliver(RELEASE)
             if self._context.stop_flags.stopping:

@@ -94,6 +94,7 @@ class FailurePolicy:
         text = f"failed: {type(error).__name__}: {describe_error(error)}".removesuffix(": ") + self._explain_no_retry(item, error)
         traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traceback_error, at=frames_of(error))
+        self._count_final_failure(item)
         match on_error:
             case "dead_letter":
                 return (yield from self._disposal.dead_letter(item, "handler_failed", error))
@@ -109,6 +110,7 @@ class FailurePolicy:
         """Dead-letter a message without a business key. `on_error` does not apply, because no handler has seen it."""
         self._counters.failed += 1
         self._emit("no_key", item, logging.ERROR, f"has no key and is dead-lettered: {describe_error(error)}", error=error)
+        self._count_final_failure(item)
         return (yield from self._disposal.dead_letter(item, "no_key", error))
 
     def incomplete(self, item: WorkItem) -> PolicySteps:
@@ -141,12 +143,19 @@ class FailurePolicy:
             policy = self._disposal.storing_policy
         self._counters.in_doubt += 1
         self._disposal.report_in_doubt(item, "timeout", policy, logging.ERROR, error)
+        self._count_final_failure(item)
         if policy == "park":
             return (yield from self._disposal.park(item, "timeout"))
         if policy == "acknowledge":
             return MarkCompleted("given_up")
         # Dead-lettering completes the entry, so that no worker can take over the claim for another delivery of the message.
         return (yield from self._disposal.dead_letter(item, f"{IN_DOUBT}timeout", error))
+
+    def _count_final_failure(self, item: WorkItem) -> None:
+        """Suspend the trigger if `suspend_after` messages in a row have now failed (TR-59)."""
+        limit = self._declaration.suspend_after
+        if limit is not None and self._in_flight.failure_streak.add(item) >= limit and not self._stop_flags.stopping:
+            self._suspend(f"the failures in a row have reached suspend_after={limit}; fix the cause, then resume the trigger")
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
 
@@ -190,7 +199,7 @@ class FailurePolicy:
                 self._stop_flags.skips_retries = True
             else:
                 report_failure(declaration.name, item, error)
-                self._suspend(describe_error(error))
+                self._suspend(f"retries are exhausted ({describe_error(error)})")
             return (yield from self._disposal.postpone(item, error))
         redeliverable = self._is_redeliverable(item)
         if self._stop_flags.stopping and (redeliverable or self._stop_flags.skips_retries):

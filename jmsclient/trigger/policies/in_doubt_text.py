@@ -58,5 +58,5 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
     return (
         f"Run {entry_command(f'in-doubt {verb}', history, trigger, parked_id)}, then replace `{verb}` with "
         f"{resend_hint}`{decide} --new` to run it, or `{decide} --duplicate` if it was done."
-        + (f" Note: {UNSENT_MESSAGES_WARNING}." if reason in MAY_HAVE_UNSENT_MESSAGES else "")
+        + (" Its outgoing messages may be unsent." if reason in MAY_HAVE_UNSENT_MESSAGES else "")
     )

@@ -13,6 +13,7 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.lane_group import DuplicateWaiters
 from jmsclient.trigger.state.work_item import WorkItem, is_usable_id, readable_body_hash, separate_id
 
@@ -77,9 +78,17 @@ class InFlight:
         declaration: The trigger.
         unseen: The messages that no handler had seen when the connection was lost.
         duplicate_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
+        failure_streak: The messages that have failed in a row in any lane.
     """
 
-    def __init__(self, declaration: Declaration, unseen: UnseenMessages, duplicate_waiters: DuplicateWaiters) -> None:
+    def __init__(
+        self,
+        declaration: Declaration,
+        unseen: UnseenMessages,
+        duplicate_waiters: DuplicateWaiters,
+        failure_streak: FailureStreak | None = None,
+    ) -> None:
+        self.failure_streak = failure_streak or FailureStreak()
         self.unseen = unseen
         self.failures = FailureTracker()
         self.running: dict[int, WorkItem] = {}

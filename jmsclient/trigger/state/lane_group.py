@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.contract import token_factory
+from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
@@ -120,7 +121,7 @@ class LaneGroup:
 
     Attributes:
         failed: Called when a pipeline ends unexpectedly.
-        retries_exhausted: Called with a reason when a message's retries are exhausted.
+        retries_exhausted: Called with a reason when a message's retries are exhausted, or `suspend_after` is reached.
         recovered: Called when the monitor returns True.
         on_set_complete: Called when a join set may be complete.
         occupied: Called when a lane that holds one message at a time has a message.
@@ -140,5 +141,6 @@ class LaneGroup:
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
     """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
+    failure_streak: FailureStreak = field(default_factory=FailureStreak)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

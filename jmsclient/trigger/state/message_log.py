@@ -13,6 +13,7 @@ from jmsclient.clock import Clock
 from jmsclient.destination import display_name
 from jmsclient.events import emit, is_event_enabled
 from jmsclient.instrumentation import instruments
+from jmsclient.trigger.declaration.joins import SetContent, messages
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.sentry import report_failure
 from jmsclient.trigger.state.work_item import WorkItem
@@ -50,7 +51,8 @@ class MessageLog:
         """
         if error is not None:
             for observe in tuple(instruments.error_observers):
-                observe(self._declaration.name, item.message.message_id, error)
+                for message in messages(item.message):
+                    observe(self._declaration.name, message.message_id, error)
         if error is not None and level >= logging.ERROR:
             log = partial(self._log, name, item, level, text, error, answer, by, fields)
             report_failure(self._declaration.name, item, error, log)
@@ -70,6 +72,8 @@ class MessageLog:
     ) -> None:
         if name in _METRIC_EVENTS and self._declaration.join is None:
             fields["destination"] = self._declaration.destination.address
+        if name == "dead_lettered" and isinstance(content := item.arrival.content, SetContent):
+            fields["members"] = [member.message_id for member in content.members]
         if name in ("retrying", "handler_failed") and item.started:
             fields["seconds"] = round(self._clock.monotonic() - item.started, 6)
         emit(

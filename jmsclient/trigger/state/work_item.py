@@ -103,6 +103,8 @@ class WorkItem:
     earlier_key: tuple[str, str] | None = None
     """The different id and source that earlier releases gave this message, until the history has been searched for them."""
     entry: Entry | None = None
+    failed_among_successes: bool = False
+    """Whether other messages succeeded in the batch, or the group of calls, in which this message last failed."""
     failed_run: str | None = None
     """For a requeued dead letter, the history token of the run that failed. Empty if the dead letter has no token."""
     fencing_token: int = 0

@@ -56,7 +56,10 @@ class Host:
 
     @property
     def busy(self) -> bool:
-        return bool(self.pending_commands or self.trigger.active_messages or self.trigger.calls)
+        if self.pending_commands or self.trigger.active_messages or self.trigger.calls:
+            return True
+        # The last stop would run the taken messages, but no later worker would send what they leave in the outbox.
+        return self._application.config.outbox and self.trigger.buffer["buffered_taken"] > 0
 
     def command(self, call: Callable[[], object]) -> None:
         """Queue a call for the worker's main thread."""
@@ -114,6 +117,10 @@ class Host:
         self._worker = Worker(f"{SCHEME}:?reconnect=yes", history=self.history)
         self._application.declare(self._worker)
         self._retry_until_connected("start", self._worker.start)
+        if not self._application.config.enabled:
+            self._world.scheduler.sleep(self._world.random.choice((0.0, 2.0)))
+            assert (self.trigger.state, self.trigger.buffer["fetched"]) == ("disabled", 0)
+            self._retry_until_connected("resume", self.trigger.resume)
         while not process.dead:
             self.pending_commands -= 1
             self._commands.get()()

@@ -359,7 +359,7 @@ def rate_limit_holds(state: FinalState) -> Iterator[str]:
     if config.rate_limit is None or not state.faults <= HARMLESS_FAULTS | REFUSAL_FAULTS:
         return
     rate = parse_rate(config.rate_limit)
-    batch_size = max(config.batch, config.micro_batch)
+    batch_size = max(config.batch, config.micro_batch * config.concurrency if config.micro_batch > 1 else 1)
     for worker in dict.fromkeys(run.worker for run in state.application.runs):
         runs = [run for run in state.application.runs if run.worker is worker]
         runs = [run for run in runs if config.retry is None or not _is_queued_retry(run, runs)]

@@ -218,12 +218,12 @@ PLANTED = {
         "only_failures_are_dead_letters",
         {**BATCHING, "transacted": False, "oversized": 0.25},
     ),
-    "failed-commit-loses-a-taken-message": PlantedFault(
-        "trigger.policies.disposal:Disposal.redeliver_uncommitted",
-        "not item.is_taken",
-        "True",
+    "redelivery-loses-a-taken-message": PlantedFault(
+        "trigger.policies.disposal:Disposal.redeliver",
+        "self.is_only_copy(item)",
+        "False",
         "nothing_is_lost",
-        {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "faults": [lose_history]},
+        {**RECORDING, "read_ahead": True, "non_persistent": "bypass", "on_error": "redeliver", "faults": [lose_history]},
     ),
     "idle-lane-never-asks-again": PlantedFault(
         "trigger.pipeline.admission:AdmissionControl.could_take",

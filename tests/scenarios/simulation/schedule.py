@@ -66,7 +66,7 @@ class Schedule:
 
     def _remaining_work(self) -> list[str]:
         for host in self._deployment.hosts:
-            if host.trigger and host.trigger.pipeline.error:
+            if host.trigger and host.trigger.error and host.trigger.pipeline.error:
                 raise host.trigger.pipeline.error
             if host.trigger and host.trigger.reason == "retry_failure":
                 host.command(host.resume)

@@ -49,6 +49,8 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "in_progress": (0.08, "redeliver", ("in_doubt",)),
     "history_unavailable": (0.1, None, ("resolver", "run")),
     "retry": (0.15, None, ("Retry", "max_retries")),
+    "suspend_after": (0.15, None, (1, 2)),
+    "enabled": (0.1, True, (False,)),
     "monitor": (0.5, False, (True,)),
     "batch_wait": (0.4, 0.0, (0.5,)),
     "timeout": (0.2, None, (0.5, 5.0)),
@@ -107,7 +109,7 @@ def draw_settings(world: World) -> SimpleNamespace:
     _fit_handler(config)
     if config.transacted or not config.ordered or config.source not in ("queue", "topic"):
         config.order_by = None
-    config.monitor &= config.on_retry_failure == "suspend"
+    config.monitor &= config.on_retry_failure == "suspend" or config.suspend_after is not None
     config.read_ahead &= config.non_persistent != "check"
     config.batch_wait *= config.batch > 1
     return config
@@ -139,6 +141,8 @@ def _fit_history(config: SimpleNamespace) -> None:
         config.message_ids = "uuid"
     elif config.message_ids == "reused" and config.body_check is False:
         config.message_ids = "unique"
+    elif config.message_ids == "reused" and config.subscription and config.source == "or":
+        config.message_ids = "unique"  # the operator deletes a topic's dead letter by its id, which would also hit the queue's
     config.resolver |= config.history_unavailable == "resolver"
     config.outbox &= config.history and not config.transacted and config.history_unavailable in ("suspend", "in_doubt")
 
