@@ -34,11 +34,7 @@ def is_saved_record(text: str) -> bool:
 
 def read_record(text: str, warn: Callable[[str], None]) -> PlainContent:
     """Return the message that a record holds. Raises ConfigurationError or MessageFormatError if the record is damaged."""
-    try:
-        record = json.loads(text)
-    except (ValueError, RecursionError) as error:
-        problem = f"{error.msg}, character {error.pos + 1}" if isinstance(error, json.JSONDecodeError) else error
-        raise ConfigurationError(f"this is not valid JSON ({problem}); save messages with --format json") from error
+    record = _parse(text)
     if not isinstance(record, dict) or not (ENVELOPE in record or record.keys() >= _REQUIRED_FIELDS):
         raise ConfigurationError("this is not a saved message; save messages with --format json, or send bodies with --lines")
     try:
@@ -53,6 +49,14 @@ def read_record(text: str, warn: Callable[[str], None]) -> PlainContent:
             raise
         raise ConfigurationError(f"the saved message is damaged ({type(error).__name__}: {error})") from error
     return content
+
+
+def _parse(text: str, **options: Any) -> Any:
+    try:
+        return json.loads(text, **options)
+    except (ValueError, RecursionError) as error:
+        problem = f"{error.msg}, character {error.pos + 1}" if isinstance(error, json.JSONDecodeError) else error
+        raise ConfigurationError(f"this is not valid JSON ({problem}); save messages with --format json") from error
 
 
 def _check_unchanged(record: dict[str, Any], content: PlainContent) -> None:
@@ -72,7 +76,7 @@ def _check_unchanged(record: dict[str, Any], content: PlainContent) -> None:
 
 def _rounded(value: object) -> object:
     """Return a value as a tool such as jq sees it, which reads every number as a float."""
-    return json.loads(format_json(value), parse_int=float)
+    return _parse(format_json(value), parse_int=float)
 
 
 def _from_readable_fields(record: dict[str, Any]) -> PlainContent:
@@ -102,6 +106,6 @@ def _from_readable_fields(record: dict[str, Any]) -> PlainContent:
 
 def _with_bytes(value: object) -> Any:
     """Reverse the encoding of bytes by `format_json`."""
-    return json.loads(
+    return _parse(
         json.dumps(value), object_hook=lambda item: base64.b64decode(item["$bytes"], validate=True) if "$bytes" in item else item
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import shlex
+from itertools import takewhile
 from pathlib import Path
 
 import click
@@ -52,7 +53,7 @@ def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
 
 def parser_error(line: str) -> str | None:
     """Return the parser's error for a shell line, or None. The parser raises exceptions of many types."""
-    _, name, *arguments = shlex.split(line, comments=True)
+    _, name, *arguments = takewhile(lambda word: word != ">", shlex.split(line, comments=True))
     try:
         module, _, attribute = COMMANDS[name].partition(":")
         command: click.Command = getattr(importlib.import_module(module), attribute)
