@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any
+from weakref import WeakValueDictionary
 
 import jpype
 
@@ -62,6 +63,8 @@ class JvmContext:
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.synchronous_sends_until = -math.inf
+        self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
+        """The `ConsumerTies` that the receivers of each consumer pool share."""
         self.dependents: set[Any] = set()
         """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
@@ -86,6 +89,7 @@ class JvmContext:
         self._check_clear_text(self.profile.plain_hosts(factory, self._parameters))
         self._warn_of_settings(factory)
         self.prefetches = settings.may_prefetch and self.profile.prefetches(factory)
+        self.reserves_groups = self.profile.reserves_groups(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
         self.has_contacted_broker = True

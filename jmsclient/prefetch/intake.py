@@ -95,7 +95,7 @@ class Intake:
         """Whether the current broker must be notified before the application gets a persistent message (IF-11)."""
         self._get_records_hand_over: Callable[[], bool] | None = None
         self._sent_settled = sent_settled
-        self._wake_on_every_batch = wake_on_every_batch
+        self.wake_on_every_batch = wake_on_every_batch
         self._clock = clock
         self._on_arrival = on_arrival
         self._on_closed = on_closed
@@ -357,7 +357,7 @@ class Intake:
             if taken:
                 taken[0].receiver.settle(taken, ACCEPT)  # all messages of a batch have the same receiver
                 self.buffer.taken += len(taken)
-        if wake or self._wake_on_every_batch:
+        if wake or self.wake_on_every_batch:
             self._on_arrival()
 
     def _is_obsolete(self, receiver: Receiver) -> bool:
@@ -590,6 +590,16 @@ class Intake:
     def buffered_taken(self) -> int:
         """The number of buffered messages that are already acknowledged, so that the broker no longer has them."""
         return sum(arrival.settled for arrival in self.queue.copy())
+
+    @property
+    def keeps_groups(self) -> bool:
+        """The current receiver's value of `Receiver.keeps_groups`."""
+        return (receiver := self._current_receiver) is not None and receiver.keeps_groups
+
+    @property
+    def fills_batches(self) -> bool:
+        """The current receiver's value of `Receiver.fills_batches`."""
+        return (receiver := self._current_receiver) is None or receiver.fills_batches
 
     @property
     def hold_limit(self) -> float | None:

@@ -11,6 +11,7 @@ from typing import Literal
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import InvalidDestinationError
 
+GROUP_ID = "JMSXGroupID"
 ReplyRule = Literal["jms", "ibm_mq", "webmethods"]
 
 
@@ -98,6 +99,11 @@ class Capabilities:
     """
     refusal_ends_session: bool = False
     """Whether the broker refuses a destination by ending the session, which also fails the session's other sends."""
+    order_property: str | None = None
+    """The property, such as `JMSXGroupID`, whose messages the broker gives to only one of the backend's sessions at a time.
+
+    A trigger keeps the order of the messages that have the same value, without `order_by`.
+    """
 
     def check_destination(self, destination: Destination) -> None:
         """Check that the backend supports a destination's options.

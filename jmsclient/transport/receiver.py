@@ -135,6 +135,21 @@ SubscriptionKind = Literal["queue", "topic", "durable", "shared", "shared_durabl
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class ConsumerPlan:
+    """Describes a trigger to a backend that needs several of the broker's consumers for one receiver."""
+
+    trigger: str = ""
+    handlers: int = 1
+    batch: int = 1
+    limit: int = 1
+    """The most consumers over which to spread message groups."""
+    groups: Literal["ignored", "possible", "expected"] = "ignored"
+    """Whether message groups stay with their consumers: never, from the first grouped message, or from the start."""
+    may_share: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
+    """Returns whether running messages may share one acknowledgement, if they all have to come from one consumer."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class ReceiverSpec:
     """The parameters needed to open a receiver, or to reopen it after a reconnect."""
 
@@ -186,6 +201,11 @@ class ReceiverSpec:
 
     If one of them is released, the backend may redeliver the accepted ones too.
     """
+    consumers: ConsumerPlan | None = None
+    """If set, the backend keeps the guarantees that the broker ties to a consumer, and waits if the source admits no consumer.
+
+    The client must not need a further message in order to settle those that it holds.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +249,16 @@ class Receiver(ABC):
     """Backend state for the receiver that replaces this one, as after a reconnect: for example, a stream position."""
     hand_over_waits = False
     """Whether `handing_over` waits for another process, in which case an event loop must not call it directly."""
+
+    @property
+    def keeps_groups(self) -> bool:
+        """Whether the backend keeps a consumer per handler for the broker's message groups. Each needs constant demand."""
+        return False
+
+    @property
+    def fills_batches(self) -> bool:
+        """Whether a whole batch can arrive before its first message is settled."""
+        return True
 
     @property
     def present(self) -> Receiver | None:

@@ -118,12 +118,14 @@ class Lane:
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
         spec = replace(spec, takes_all=plan.takes_all, read_ahead=plan.read_ahead.used, pool_role=plan.pool_role, resume=resume)
-        window = None
+        window, consumers = None, plan.consumers
         if (sessions := plan.sessions) is not None:
             window = SessionWindow(sessions, declaration.batch)
             spec = replace(spec, concurrency=sessions.concurrency, group_size=window.group_size if sessions.may_group else None)
+            consumers = consumers and replace(consumers, may_share=window.may_share)
             if sessions.concurrency > 1 and not capabilities.pipelines_sends:
                 publisher.queue.overlap_batches()
+        spec = replace(spec, consumers=consumers)
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:
@@ -214,6 +216,11 @@ class Lane:
             self._close_error = error
         if self._stream is not None:
             self._stream.release()
+
+    @property
+    def keeps_groups(self) -> bool:
+        """Whether the broker has tied message groups to the consumers of this lane's pool."""
+        return self._intake.keeps_groups
 
     @property
     def buffer(self) -> BufferCounters:

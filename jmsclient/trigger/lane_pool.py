@@ -2,7 +2,8 @@
 
 On a JMS provider each lane of a transacted trigger costs a session and several threads, and holds one message at a time. For such a
 provider the pool is *elastic*: it keeps one lane more than the recent peak of occupied lanes. A thread opens and closes the spare
-lanes, and exists only while there are any.
+lanes, and exists only while there are any. From the first grouped message all lanes stay open, because the broker
+assigns a group to one of the consumers that exist at that moment.
 
 Rules: TR-62.
 """
@@ -123,6 +124,9 @@ class LanePool:
         self._wakeup.wake()
 
     def _count_occupied(self) -> int:
+        """Count the lanes that have a message. With message groups, every possible lane counts."""
+        if self.lanes[0].keeps_groups:
+            return len(self._lane_numbers)
         return sum(lane.pipeline.is_occupied for lane in self.lanes)
 
     def _needs_lane(self) -> bool:

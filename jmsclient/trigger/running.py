@@ -25,11 +25,12 @@ from jmsclient.jms.read_ahead import ReadAhead
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.prefetch.buffer import GAUGE_NAMES, BufferCounters
+from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.trigger.declaration.rates import parse_rate
-from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.destination_checks import check_destinations
 from jmsclient.trigger.execution.long_runs import source_lines
 from jmsclient.trigger.execution.publisher import Publisher
@@ -210,7 +211,7 @@ class RunningTrigger:
         running.transport = transport
         running.subscriptions = subscriptions_of(declaration, transport.capabilities)
         if declaration.order_key is not None:
-            _log_order_scope(declaration.name, declaration.order_key)
+            _log_order_scope(declaration.name, declaration.order_key, transport.capabilities.order_property, running._lanes)
         log_subscriptions(declaration, transport.capabilities)
         check_destinations(declaration, transport, clock)
         return running
@@ -535,16 +536,16 @@ class RunningTrigger:
         return next((error for lane in self._lanes if (error := lane.error) is not None), None)
 
 
-def _log_order_scope(name: str, order_by: str) -> None:
-    """Log that `order_by` holds only within this worker, because brokers keep order only for message groups (TR-71)."""
+def _log_order_scope(name: str, order_by: str, broker_key: str | None, lanes: Collection[Lane]) -> None:
+    """Log how far `order_by` holds. Across workers, brokers keep order only for unacknowledged message groups (TR-71)."""
     key = "order_by key" if order_by.endswith("()") else repr(order_by)
-    caveat = (
-        ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
-    )
-    text = (
-        f"trigger {display_name(name)!r} keeps messages with the same {key} in order within this worker; "
-        f"other workers may run them concurrently{caveat}"
-    )
+    scope = "; other workers may run them concurrently"
+    if not any(lane.plan.read_ahead.used for lane in lanes):
+        if order_by == broker_key:
+            scope = ", and the broker keeps their order across workers"
+        elif order_by == GROUP_ID:
+            scope += ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"
+    text = f"trigger {display_name(name)!r} keeps messages with the same {key} in order within this worker{scope}"
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)
 
 

@@ -8,6 +8,7 @@ from jmsclient import Queue
 from jmsclient.concurrency.waits import as_steps
 from jmsclient.errors import ConnectionLostError
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
+from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from tests.support.fake_jms import FakeContext, FakeProvider, FakePump
 from tests.support.random_cases import tries
@@ -90,6 +91,46 @@ def test_receiver_recovers_from_failed_commits_and_receives_by_itself(monkeypatc
         for arrival in client.unsettled[:1]:
             client.settle(arrival)
     assert (client.context.failure, provider.violations) == (None, [])
+
+
+def consumers_of(client):
+    return client.receiver.ties.consumers
+
+
+@pytest.mark.parametrize("seed", range(tries(100)))
+def test_groups_keep_their_order_across_two_receivers(monkeypatch, seed):
+    random = Random(seed)
+    groups = random.choice([1, 5])
+    provider = FakeProvider(monkeypatch, random, 30, {name: random.choice([0, 0.05]) for name in ("commit", "receive")}, groups)
+    settings = {
+        "max_sessions": random.choice([1, 3, 100]),
+        "concurrency": random.choice([1, 4]),
+        "group_size": random.choice([None, lambda: 3]),
+        "consumers": ConsumerPlan(handlers=4, limit=8, groups=random.choice(["possible", "expected"])),
+    }
+    clients, deadline = [Client(provider, **settings) for _ in range(2)], provider.now + 300
+    while len(provider.consumed) < 30:
+        clients = [Client(provider, **settings) if client.context.failure else client for client in clients]
+        random.choice(clients).act(random)
+        provider.step()
+        assert provider.now < deadline, "the receivers have stalled"
+    assert sorted(provider.consumed, key=lambda number: number % groups) == sorted(range(30), key=lambda number: number % groups)
+    assert provider.violations == []
+
+
+@pytest.mark.parametrize(("max_consumers", "while_polling", "without_demand"), [(100, 4, 0), (1, 1, 1)])
+def test_receiver_without_demand_gives_up_its_groups_but_not_an_exclusive_queue(
+    monkeypatch, max_consumers, while_polling, without_demand
+):
+    provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=max_consumers)
+    client = Client(provider, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))
+    started = provider.now
+    provider.run_until(lambda: provider.now > started + 5)
+    assert consumers_of(client) == while_polling
+    assert client.receiver.ties.poll_milliseconds(100, provider.now) == 100 * while_polling
+    next(as_steps(client.receiver.drain, None))
+    provider.run_until(lambda: provider.now > started + 10)
+    assert consumers_of(client) == without_demand
 
 
 def test_error_during_a_flush_ends_the_connection(monkeypatch):

@@ -5,9 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from jmsclient import Queue
+from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_jvm.receivers.consumer_rules import closing_occasions
 from jmsclient_jvm.receivers.ledger import SessionLedger
 from jmsclient_jvm.receivers.scheduler import REDELIVERY_TIMEOUT, SessionScheduler
+from jmsclient_jvm.receivers.ties import ConsumerTies
 
 
 class Session:
@@ -24,7 +27,9 @@ class Model:
         self.ledger = SessionLedger()
         self.ledger.add(Session(), 0.0)
         occasions = closing_occasions(source_outlives_consumers=True, prefetches=prefetches, overfetches=False)
-        self.scheduler = SessionScheduler(self.ledger, occasions, 0.1, keeps_order=keeps_order)
+        self.scheduler = SessionScheduler(
+            self.ledger, occasions, ConsumerTies(ReceiverSpec(destination=Queue("orders"))), 0.1, keeps_order=keeps_order
+        )
         self.limits = {"group_size": group_size}
         self.max_sessions = max_sessions
         self.now, self.demand, self.commits = 0.0, 0, 0

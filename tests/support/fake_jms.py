@@ -1,5 +1,6 @@
 """A JMS provider and a pump in Python, for the Java backend's receivers. It runs on the test's thread, in a seeded order."""
 
+import math
 import threading
 from collections import defaultdict, deque
 from functools import partial
@@ -10,16 +11,20 @@ from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient_jvm.context import TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.receivers import base, concurrent, pool, settling
 from jmsclient_jvm.receivers.pump import TaskResult
 from jmsclient_jvm.session_supply import SessionSupply
 
 
 class FakeProvider:
-    """One queue of numbered messages, and the threads of its clients. `failures` maps an operation to its chance of failing."""
+    """One queue of numbered messages, and the threads of its clients. `failures` maps an operation to its chance of failing.
 
-    def __init__(self, monkeypatch, random, count, failures):
+    Like Artemis, it ties each of its `groups` to a consumer, and delivers nothing past a message that waits for its consumer.
+    """
+
+    def __init__(self, monkeypatch, random, count, failures, groups=0, max_consumers=math.inf):
+        self.groups, self.max_consumers, self.owners = groups, max_consumers, {}
         self.random, self.failures = random, failures
         self.queue, self.consumed, self.accepted = list(range(count)), [], set()
         self.counts = defaultdict(int)
@@ -30,7 +35,7 @@ class FakeProvider:
         monkeypatch.setattr(
             base.PollingReceiver, "_resolve", lambda receiver, _: vars(receiver).update(_source=None, _selector=None)
         )
-        for module in (concurrent, pool, settling):
+        for module in (base, concurrent, pool, settling):
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
 
     def post(self, thread, context, task):
@@ -75,18 +80,24 @@ class FakeSession:
         provider.sessions.append(self)
 
     def createConsumer(self, _):
-        return SimpleNamespace(close=lambda: None)
+        return SimpleNamespace(close=self._give_up_groups)
+
+    def _give_up_groups(self):
+        self.provider.owners = {group: owner for group, owner in self.provider.owners.items() if owner is not self}
 
     def receive(self):
         provider = self.provider
         if not provider.queue:
+            return None
+        group = f"g{provider.queue[0] % provider.groups}" if provider.groups else None
+        if group and provider.owners.setdefault(group, self) is not self:
             return None
         number = provider.queue.pop(0)
         self.held.append(number)
         provider.counts[number] += 1
         provider.accepted.discard(number)
         provider.may_fail("receive")  # the session keeps the message, unseen
-        return PlainContent(kind="text", body=str(number)), provider.counts[number]
+        return PlainContent(kind="text", body=str(number), properties={"JMSXGroupID": group}), provider.counts[number]
 
     def commit(self):
         provider = self.provider
@@ -105,6 +116,7 @@ class FakeSession:
 
     def end(self):
         self.rollback()
+        self._give_up_groups()
         if self in self.provider.sessions:
             self.provider.sessions.remove(self)
 
@@ -113,6 +125,8 @@ class FakeContext(JvmContext):
     def __init__(self, provider, max_sessions):
         self.provider, self.max_sessions = provider, max_sessions
         self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
+        self.profile.queue_traits = lambda *_: QueueTraits(provider.max_consumers)
+        self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
         self.failure, self.pending, self._ended = None, set(), threading.Lock()
         self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100
 
@@ -129,10 +143,14 @@ class FakePump:
 
     def __init__(self, context, _):
         self._context, self._provider = context, context.provider
-        self._results, self._committed = [], {}
+        self._results, self._committed, self._consumers = [], {}, {}
 
-    def submit(self, tasks):
+    def attach(self, slot):
+        self._consumers[slot] = slot.consumer
+
+    def submit(self, tasks, _):
         for task in tasks:
+            assert not task.limit or self._consumers[task.record.session] is task.record.session.consumer
             self._provider.post(task.record, self._context, partial(self._commit if task.commits else self._receive, task))
 
     def _commit(self, task):
@@ -164,4 +182,4 @@ class FakePump:
     def _ignore(self, *_):
         pass
 
-    attach = decoder_of = wake = close = _ignore
+    decoder_of = wake = close = _ignore

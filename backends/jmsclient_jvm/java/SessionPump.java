@@ -30,7 +30,6 @@ public final class SessionPump {
     private static final byte[] NO_MESSAGES = {};
 
     private final Method commit, acknowledge;
-    private final long pollMilliseconds;
     private final boolean canWait;
     private final ExecutorService threads =
         new ThreadPoolExecutor(0, Integer.MAX_VALUE, IDLE_SECONDS, TimeUnit.SECONDS, new SynchronousQueue<>(), this::newThread);
@@ -67,27 +66,26 @@ public final class SessionPump {
     }
 
     /**
-     * Takes the provider's Message interface, the duration of a poll, and whether `receive` may be called with a timeout.
+     * Takes the provider's Message interface, and whether `receive` may be called with a timeout.
      * Each new thread calls `enterThread`, which returns null or an object to close when the thread ends.
      */
-    public SessionPump(Class<?> api, long pollMilliseconds, boolean canWait, Callable<Object> enterThread)
+    public SessionPump(Class<?> api, boolean canWait, Callable<Object> enterThread)
             throws ReflectiveOperationException {
         commit = MessageReader.sibling(api, "Session").getMethod("commit");
         acknowledge = api.getMethod("acknowledge");
-        this.pollMilliseconds = pollMilliseconds;
         this.canWait = canWait;
         this.enterThread = enterThread;
     }
 
     /** Starts a task for each source. `tasks` has three numbers per task: its id, its flags and the most messages to receive. */
-    public void submit(Source[] sources, int[] tasks) {
+    public void submit(Source[] sources, int[] tasks, long pollMilliseconds) {
         synchronized (this) {
             running += sources.length;
         }
         for (int index = 0; index < sources.length; index++) {
             Source source = sources[index];
             int id = tasks[3 * index], flags = tasks[3 * index + 1], limit = tasks[3 * index + 2];
-            threads.execute(() -> run(source, id, flags, limit));
+            threads.execute(() -> run(source, id, flags, limit, pollMilliseconds));
         }
     }
 
@@ -125,7 +123,7 @@ public final class SessionPump {
         threads.awaitTermination(CLOSE_SECONDS, TimeUnit.SECONDS);
     }
 
-    private void run(Source source, int id, int flags, int limit) {
+    private void run(Source source, int id, int flags, int limit, long pollMilliseconds) {
         int result = 0, failed = COMMIT_FAILED;
         byte[] messages = null;
         try {

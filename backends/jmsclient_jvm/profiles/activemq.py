@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,10 +21,10 @@ from jmsclient.errors import (
     ResourceAllocationError,
 )
 from jmsclient.events import emit
-from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.capabilities import GROUP_ID, Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.errors import SendRefusedAtCommitError, causes, describe, standard_error
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.tls.failures import handshake_error, tls_error
 from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
 from jmsclient_jvm.tls.stores import STORE_TYPE, KeyStores
@@ -98,6 +99,9 @@ class _ActiveMqProfile(Profile):
             destination = replace(destination, name=destination.name + separator + urlencode(options), properties=setters)
         return super().java_destination(session, context, destination, takes=takes)
 
+    def reserves_groups(self, factory: Any) -> bool:
+        return True
+
     def connect_error(self, exception: Any, error: JmsClientError, endpoint: Endpoint) -> JmsClientError:
         if not isinstance(error, ConnectionLostError):
             return error
@@ -170,6 +174,15 @@ class ArtemisProfile(_ActiveMqProfile):
             raise InvalidDestinationError(f"there is no queue {str(source.getQueueName())!r}; check the name")
         return int(answer.getMessageCount())
 
+    def queue_traits(self, session: Any, source: Any, subscription: str | None, client_id: Any) -> QueueTraits | None:
+        name = source.createQueueNameForSubscription(True, client_id, subscription) if subscription else source.getSimpleAddress()
+        queue = self.acknowledgement_transaction(session).queueQuery(name)
+        if not queue.isExists():
+            return None
+        limit = 1 if queue.isExclusive() else int(queue.getMaxConsumers())
+        is_deleted_with_messages = queue.isAutoDelete() and queue.getAutoDeleteMessageCount()
+        return QueueTraits(limit if limit > 0 else math.inf, bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages))
+
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Return the id that the sender gave to an AMQP message, or None.
 
@@ -179,7 +192,7 @@ class ArtemisProfile(_ActiveMqProfile):
         return native_id if isinstance(native_id, str) and not native_id.startswith("ID:AMQP_UUID:") else None
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, pipelines_sends=True)
+        return replace(detected, order_property=GROUP_ID, pipelines_sends=True)
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
@@ -242,8 +255,19 @@ class OpenWireProfile(_ActiveMqProfile):
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
         return replace(
-            detected, shared_subscriptions=False, delayed_delivery=True, priorities=False, browse_limit=400, pipelines_sends=True
+            detected,
+            order_property=GROUP_ID,
+            shared_subscriptions=False,
+            delayed_delivery=True,
+            priorities=False,
+            browse_limit=400,
+            pipelines_sends=True,
         )
+
+    def queue_traits(self, session: Any, source: Any, subscription: str | None, client_id: Any) -> QueueTraits | None:
+        """Read the queue's option. The client cannot ask whether the broker's policy makes every consumer exclusive."""
+        options = source.getOptions()
+        return QueueTraits(1) if options and str(options.get("consumer.exclusive")).lower() == "true" else None
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         if milliseconds:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import JmsClientError
@@ -11,6 +11,15 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, QueueReadAhead
 from jmsclient_jvm.beans import set_property
 from jmsclient_jvm.tls.warnings import plain_hosts
+
+
+class QueueTraits(NamedTuple):
+    """The settings of a queue or subscription that concern its consumers."""
+
+    max_consumers: float
+    """The number of consumers that can get messages. It is 1 for an exclusive queue, and infinite if there is no limit."""
+    needs_consumer: bool = False
+    """Whether the broker deletes the messages while there is no consumer."""
 
 
 class Profile:
@@ -164,6 +173,18 @@ class Profile:
     def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         """Create a consumer of the queue `destination`, whose Java destination is `source`."""
         return session.createConsumer(source, selector) if selector else session.createConsumer(source)
+
+    def reserves_groups(self, factory: Any) -> bool:
+        """Return whether the broker may tie a message group, or a whole queue, to one consumer."""
+        return False
+
+    def queue_traits(self, session: Any, source: Any, subscription: str | None, client_id: Any) -> QueueTraits | None:
+        """Describe a Java queue or a topic's shared durable subscription, which has a consumer. Return None if that is unknown."""
+        return None
+
+    def is_consumer_limit(self, text: str) -> bool:
+        """Return whether a translated error's text says that a queue admits no further consumer."""
+        return "AMQ229200" in text  # Artemis gives this code to every kind of client
 
     def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         """Create a browser. The arguments are those of `open_consumer`."""

@@ -30,6 +30,10 @@ class GenericProfile(Profile):
         for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
             set_property(factory, name, "0")
 
+    def reserves_groups(self, factory: Any) -> bool:
+        """Recognise Qpid JMS and HornetQ by their settings. Most of their brokers have message groups."""
+        return bool(KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory))
+
     def enable_prefetch(self, factory: Any) -> None:
         for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
             set_property(factory, name, str(KNOWN_PREFETCH_SETTINGS[name]))

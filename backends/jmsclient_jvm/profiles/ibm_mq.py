@@ -242,6 +242,9 @@ class IbmMqProfile(Profile):
     def summary(self, exception: Any) -> str | None:
         return character_set_summary(describe(exception)) or reason_summary(exception)
 
+    def is_consumer_limit(self, text: str) -> bool:
+        return "MQRC_OBJECT_IN_USE" in text
+
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return reason_error(exception, text, self._tls)
 

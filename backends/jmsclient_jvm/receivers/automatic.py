@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import jpype
@@ -13,6 +14,7 @@ from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, V
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.receivers.base import MAX_BATCH, PollingReceiver
+from jmsclient_jvm.receivers.ties import ConsumerRefusedError
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 
@@ -40,7 +42,8 @@ class SettledReceiver(PollingReceiver):
         if prefetches and (slot := self._open_prefetching_slot(AUTO)):
             self._slot.reset()
             self._slot = slot
-        self._consumer_of(self._slot)
+        with suppress(ConsumerRefusedError):
+            self._consumer_of(self._slot)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Do nothing, because the messages are settled."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
@@ -30,11 +31,13 @@ from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, 
 from jmsclient_jvm.codec.decoding import MessageDecoder, Received
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_selector
-from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.base import QueueTraits
 from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
-from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
+from jmsclient_jvm.receivers.ties import NEGLECT_TIMEOUT, STANDBY_INTERVAL, ConsumerRefusedError, ConsumerTies, HasConsumer
+from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot, Slot
 
 CONSUMING_VERBS = (Verb.ACCEPT, Verb.EXPIRE)
 """The outcomes that remove a message. JMS can express all other outcomes only as a redelivery."""
@@ -47,7 +50,7 @@ PREFETCH_WARNING_THRESHOLD = 50
 
 def may_have_taken_message(error: JmsClientError) -> bool:
     """Return whether a receive that failed with this error may have left a message in the session's transaction."""
-    return not isinstance(error, DestinationPausedError)
+    return not isinstance(error, DestinationPausedError | ConsumerRefusedError)
 
 
 class PollingReceiver(Receiver):
@@ -78,6 +81,19 @@ class PollingReceiver(Receiver):
             prefetches=context.prefetches,
             overfetches=context.profile.overfetches_after_timeout,
         )
+        self.ties = ConsumerTies(spec, reserves_groups=context.reserves_groups, prefetches=context.prefetches)
+        if spec.pool_role is not None:
+            self.ties = context.pool_ties.setdefault((spec.destination, spec.name, spec.consumers), self.ties)
+        self._anchor: ConsumerSlot | None = None
+        """A session whose consumer never receives. It keeps the broker from purging the queue while the others are closed."""
+
+    @property
+    def keeps_groups(self) -> bool:
+        return self.ties.has_groups
+
+    @property
+    def fills_batches(self) -> bool:
+        return not self.ties.keeps_consumers
 
     @property
     def problem(self) -> str | None:
@@ -98,6 +114,7 @@ class PollingReceiver(Receiver):
 
     def begin_dispose(self) -> SignalSafeFuture[None]:
         """Have `dispose` called once the closed receiver's operations have ended. Any thread may call this method."""
+        self._close_anchor()
         return self._when_idle(self.dispose)
 
     def _when_idle(self, call: Callable[[], None]) -> SignalSafeFuture[None]:
@@ -133,6 +150,9 @@ class PollingReceiver(Receiver):
     def _free_buffered_messages(self) -> None:
         """Return to the broker any messages that the Java client has buffered for an idle consumer."""
 
+    def _close_neglected_consumers(self) -> None:
+        """Close the kept consumers whose sessions are empty, so that other processes get their groups."""
+
     def request(self, count: int) -> None:
         with self._lock:
             self._total_requested += count
@@ -162,6 +182,7 @@ class PollingReceiver(Receiver):
         if self.is_closed:
             return
         self.is_closed = True
+        self._close_anchor()
         future = self._when_idle(self._detach)
         if not self.executor.is_current:
             with suppress(ConnectionLostError):
@@ -193,6 +214,16 @@ class PollingReceiver(Receiver):
             self._is_polling = self._has_demand()
             if self._is_polling:
                 self.executor.post(self._poll)
+        self._watch_for_neglect()
+
+    def _watch_for_neglect(self) -> None:
+        if self.ties.keeps_consumers and not (self._is_polling or self.is_closed):
+            self.executor.post_later(NEGLECT_TIMEOUT, self._on_neglect)
+
+    def _on_neglect(self) -> None:
+        if self._total_requested <= self._total_served and not self.is_closed:
+            self._close_neglected_consumers()
+        self._watch_for_neglect()
 
     def _diagnose(self, error: Exception) -> JmsClientError:
         """Translate an error that concerns only this receiver. Raises ConnectionLostError if the connection has failed."""
@@ -201,6 +232,11 @@ class PollingReceiver(Receiver):
         return diagnosed
 
     def _fail(self, error: JmsClientError) -> None:
+        if isinstance(error, ConsumerRefusedError):
+            self._recover(error)
+            if self.ties.is_standby:
+                self._pause(STANDBY_INTERVAL)
+            return
         address = self.spec.destination.address
         is_new, self._problem = self._problem is None, f"cannot receive from {display_name(address)}: {error}"
         if is_new:
@@ -231,12 +267,52 @@ class PollingReceiver(Receiver):
 
     def _consumer_of(self, slot: ConsumerSlot) -> Any:
         if slot.consumer is None:
-            slot.consumer = self._create_consumer(slot.session)
+            slot.consumer = self._open_consumer(slot.session, slot)
         return slot.consumer
 
+    def _open_consumer(self, session: Any, holder: HasConsumer) -> Any:
+        """Create the consumer for `holder`. Raises ConsumerRefusedError if a trigger has to do without it."""
+        try:
+            consumer = self._create_consumer(session)
+        except jpype.JException as error:
+            if self.spec.consumers is None or not self._context.profile.is_consumer_limit(str(self._context.translate(error))):
+                raise
+            self.ties.refused(time.monotonic())
+            raise ConsumerRefusedError(str(self._context.translate(error))) from None
+        self.ties.opened(holder)
+        if self.ties.needs_traits:
+            self.ties.set_traits(self._inspect_source(session), time.monotonic())
+        return consumer
+
+    def _inspect_source(self, session: Any) -> QueueTraits | None:
+        """Ask for the source's traits, and protect it from being purged."""
+        context = self._context
+        try:
+            traits = context.profile.queue_traits(session, self._source, self.spec.name, context.connection.getClientID())
+        except (jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
+            return None
+        if traits is None or not traits.needs_consumer or traits.max_consumers <= self.ties.plan.handlers or self._open_anchor():
+            return traits
+        return QueueTraits(max_consumers=1)  # such a consumer is never closed
+
+    def _open_anchor(self) -> bool:
+        if self._context.prefetches:
+            return False
+        self._anchor = anchor = ConsumerSlot(self._context, AUTO)
+        with suppress(jpype.JException, JmsClientError):
+            anchor.consumer = self._create_consumer(anchor.session)
+        return anchor.consumer is not None
+
+    def _close_anchor(self) -> None:
+        if self._anchor is not None:
+            self.executor.post(self._anchor.close)
+
+    def _should_close(self, occasion: Occasion, slot: Slot) -> bool:
+        """Return whether the slot's consumer may keep messages after this occasion, and the broker ties nothing to it."""
+        return occasion in self._closing_occasions and self.ties.may_close(occasion, is_empty=slot.work.is_empty)
+
     def _close_consumer(self, slot: ConsumerSlot, occasion: Occasion) -> None:
-        """Close the slot's consumer if it may keep messages after this occasion."""
-        if occasion in self._closing_occasions:
+        if self._should_close(occasion, slot):
             slot.close_consumer()
 
     def _failure_occasion(self) -> Occasion:

@@ -39,7 +39,7 @@ class ConcurrentReceiver(SettlingReceiver):
         super().__init__(context, spec, sink)
         self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
         self._scheduler = SessionScheduler(  # guarded by the lock
-            self._ledger, self._closing_occasions, context.poll_milliseconds / 1000, keeps_order=spec.concurrency == 1
+            self._ledger, self._closing_occasions, self.ties, context.poll_milliseconds / 1000, keeps_order=spec.concurrency == 1
         )
         self._create_pump = create_pump
         self._pump: Pump | None = None
@@ -52,9 +52,16 @@ class ConcurrentReceiver(SettlingReceiver):
         self._failed_tasks: deque[TaskResult] = deque()
         """The tasks that never reached the pump, because their consumers could not be created."""
 
+    @property
+    def fills_batches(self) -> bool:
+        shares_session = self._group_size() > 1 and not (self.ties.is_limited and self.spec.concurrency > 1)
+        return shares_session or super().fills_batches
+
     def open(self) -> None:
         super().open()
         self._pump = self._create_pump(self._context, self._create_decoder)
+        if (slot := self._ledger.records[0].session).consumer is not None:
+            self._pump.attach(slot)
 
     def resume(self) -> None:
         with self._lock:
@@ -117,6 +124,9 @@ class ConcurrentReceiver(SettlingReceiver):
         if is_due:
             super()._detach()
 
+    def _close_neglected_consumers(self) -> None:
+        self._report(self._scheduler.neglected)
+
     def _schedule_finish(self, record: Record) -> None:
         self._queue_dispatch()
 
@@ -130,9 +140,12 @@ class ConcurrentReceiver(SettlingReceiver):
             self._is_dispatch_queued = True
             (self._dispatcher if self._is_polling else self.executor).post(self._dispatch)
 
+    def _group_size(self) -> int:
+        return min(MAX_BATCH, self.spec.group_size()) if self.spec.group_size and self._context.has_transactions else 1
+
     def _dispatch(self) -> None:
         """Start the operations that are due."""
-        group_size = min(MAX_BATCH, self.spec.group_size()) if self.spec.group_size and self._context.has_transactions else 1
+        group_size = self._group_size()
         needed = math.ceil(self.spec.concurrency / group_size) if self.spec.concurrency > 1 else math.inf
         # If sessions are scarce, use none to receive ahead. If one is required elsewhere, let all but one become free.
         sessions = self._context.sessions
@@ -159,11 +172,14 @@ class ConcurrentReceiver(SettlingReceiver):
             else:
                 ready.append(task)
         if ready:
-            self._open_pump.submit(ready)
+            self._submit(ready)
         for record in plan.to_finish:
             record.session.executor.post(partial(self._finish_and_report, record))
         for record in plan.consumers_to_close:
             record.session.executor.post(partial(self._close_consumer_and_report, record))
+
+    def _submit(self, tasks: list[Task[ConsumerSlot]]) -> None:
+        self._open_pump.submit(tasks, self.ties.poll_milliseconds(self._context.poll_milliseconds, time.monotonic()))
 
     @property
     def _open_pump(self) -> Pump:
@@ -179,7 +195,7 @@ class ConcurrentReceiver(SettlingReceiver):
             pump.wake()
         else:
             pump.attach(slot)
-            pump.submit([task])
+            self._submit([task])
 
     def _open_session(self, needed: float) -> None:
         self._pool.grow(is_needed=len(self._ledger.records) < needed)
@@ -220,6 +236,7 @@ class ConcurrentReceiver(SettlingReceiver):
                 self.executor.post(self._poll)
             elif self.is_closed and not self.is_disposed:
                 self.executor.post(self._detach)
+        self._watch_for_neglect()
         for _, task in ended:
             task()
 
@@ -249,6 +266,8 @@ class ConcurrentReceiver(SettlingReceiver):
         if not task.limit:
             return []
         arrivals = [self._arrival(received, record) for received in result.messages]
+        for arrival in arrivals:
+            self.ties.received(arrival.content, now)
         if arrivals:
             slot.hold(self._open_pump.decoder_of(slot))
             self._count_message()

@@ -1,4 +1,7 @@
-"""Decides when a receiver closes a Java consumer. Closing is the only way in JMS to free the messages that a consumer keeps."""
+"""Decides when a receiver closes a Java consumer. Closing is the only way in JMS to free the messages that a consumer keeps.
+
+`ties` can forbid a close, if the broker ties a guarantee to the consumer.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,8 @@ class Occasion(IntEnum):
     COMMIT = auto()
     ROLLBACK = auto()
     IDLENESS = auto()
+    NEGLECT = auto()
+    """A consumer that is kept for the broker's sake is not being polled, for lack of demand or of sessions."""
     FAILURE = auto()
     REPEATED_FAILURE = auto()
 
@@ -33,6 +38,7 @@ def closing_occasions(*, source_outlives_consumers: bool, prefetches: bool, over
         Occasion.ROLLBACK,
         # Any broker may deliver a message after `receive` has timed out, or reserve a message group for one consumer.
         Occasion.IDLENESS,
+        Occasion.NEGLECT,
         # Any client may have received a message without returning it.
         Occasion.FAILURE,
         Occasion.REPEATED_FAILURE,

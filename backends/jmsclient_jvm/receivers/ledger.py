@@ -6,6 +6,7 @@ any of them was released. The ledger has no lock or clock, and never calls Java.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import Generic, NamedTuple, TypeVar
@@ -69,6 +70,7 @@ class SessionRecord(Generic[S]):
     transactions: int = 0
     """The number of commits and rollbacks so far. The counts above cover only the open transaction."""
     idle_since: float = 0.0
+    received_at: float = 0.0
 
     # The operations. Only a `SessionScheduler` changes these fields.
     is_busy: bool = False
@@ -125,6 +127,8 @@ class SessionLedger(Generic[S]):
         """Record that a session has stopped receiving, and has `count` more unsettled messages."""
         record.received += count
         record.unsettled += count
+        if count:
+            record.received_at = now
         if record.unsettled:
             self._move(record, HOLDING)
             return None
@@ -162,9 +166,9 @@ class SessionLedger(Generic[S]):
             self._move(record, CLOSED)
             self.records.remove(record)
 
-    def remove_idle(self, since: float) -> SessionRecord[S] | None:
-        """Remove and return a session that has been free since the time `since`, or None."""
-        record = next((record for record in self.free if not record.is_busy), None)
+    def remove_idle(self, since: float, is_needed: Callable[[S], bool] = lambda _: False) -> SessionRecord[S] | None:
+        """Remove and return a session that has been free since the time `since` and is not needed, or None."""
+        record = next((record for record in self.free if not (record.is_busy or is_needed(record.session))), None)
         if record is None or record.idle_since > since:
             return None
         self.remove(record)

@@ -8,7 +8,9 @@ from functools import partial
 
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.base import PollingReceiver
-from jmsclient_jvm.receivers.ledger import FINISHING, SessionLedger, SessionRecord
+from jmsclient_jvm.receivers.consumer_rules import Occasion
+from jmsclient_jvm.receivers.ledger import FINISHING, FREE, POLLING, SessionLedger, SessionRecord
+from jmsclient_jvm.receivers.scheduler import owner_of
 from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 
@@ -33,6 +35,8 @@ class SlotPool:
         self._size = 1
         self._was_refused = False
         self._polled: SessionRecord[ConsumerSlot] | None = None
+        self.only: SessionRecord[ConsumerSlot] | None = None
+        """The result of `restrict_to_owner`, once it was called."""
 
     @property
     def can_grow(self) -> bool:
@@ -42,6 +46,8 @@ class SlotPool:
     @property
     def can_take(self) -> bool:
         """Whether `take` may return a session. Requires the lock."""
+        if self.only is not None:
+            return self.only.state in (FREE, POLLING)
         if self._polled is not None or self._ledger.free:
             return True
         return self.can_grow and sum(record.state is FINISHING for record in self._ledger.records) < MAX_PENDING_COMMITS
@@ -51,6 +57,11 @@ class SlotPool:
 
         The result stays the same until `advance`, because the broker may deliver a message after `receive` has timed out.
         """
+        if self.only is not None:
+            with self._lock:
+                if self.only.state is FREE:
+                    self._ledger.begin_poll(self.only)
+            return self.only if self.only.state is POLLING else None
         if self._polled is None and (self._ledger.free or self.grow()):
             with self._lock:
                 if self._ledger.free:
@@ -61,6 +72,18 @@ class SlotPool:
     def advance(self) -> None:
         """Make the next `take` return another session, because the polled session has received a message."""
         self._polled = None
+
+    def restrict_to_owner(self) -> SessionRecord[ConsumerSlot]:
+        """Make `take` return only the session whose consumer the broker prefers, and close the other consumers. Idempotent."""
+        if self.only is None:
+            with self._lock:
+                if self._polled is not None:
+                    self._ledger.end_poll(self._polled, 0, time.monotonic())
+                self._polled, self.only = None, owner_of(self._ledger)
+            for record in tuple(self._ledger.records):
+                if record is not self.only:
+                    record.session.close_consumer()
+        return self.only
 
     def grow(self, *, is_needed: bool = True) -> bool:
         """Add a free session. Return False if the broker refused it. For `is_needed`, see `SessionSupply.open_extra`."""
@@ -111,10 +134,17 @@ class SlotPool:
     def _remove_idle(self, since: float) -> ConsumerSlot | None:
         """Remove and return a session that has been free since the time `since`, or None. The last session is never removed."""
         with self._lock:
-            if self._receiver.is_disposed or self._size == 1 or (record := self._ledger.remove_idle(since)) is None:
+            if self._receiver.is_disposed or self._size == 1:
+                return None
+            if (record := self._ledger.remove_idle(since, self._is_needed)) is None:
                 return None
             self._size -= 1
         return record.session
+
+    def _is_needed(self, slot: ConsumerSlot) -> bool:
+        if self.only is not None:
+            return slot is self.only.session
+        return slot.consumer is not None and not self._receiver.ties.may_close(Occasion.NEGLECT, is_empty=True)
 
     def _close_extra(self, slots: list[ConsumerSlot]) -> None:
         for slot in slots:

@@ -51,7 +51,6 @@ class Pump:
         self._ids = count()
         self._java = jpype.JClass("jmsclient.SessionPump")(
             context.api.Message.class_,
-            context.poll_milliseconds,
             context.profile.can_wait and context.settings.timed_receive,
             jpype.JProxy("java.util.concurrent.Callable", dict={"call": context.enter_thread}),
         )
@@ -67,8 +66,9 @@ class Pump:
         """Return the decoder that has read the slot's messages."""
         return self._sources[slot].decoder
 
-    def submit(self, tasks: Sequence[Task[ConsumerSlot]]) -> None:
-        """Start the tasks."""
+    def submit(self, tasks: Sequence[Task[ConsumerSlot]], milliseconds: int) -> None:
+        """Start the tasks. Their polls wait for `milliseconds`."""
+        is_extended = milliseconds > self._context.poll_milliseconds  # to save requests, which is never the case on IBM MQ
         sources: list[Any] = []
         numbers: list[int] = []
         for task in tasks:
@@ -76,10 +76,10 @@ class Pump:
             source = self._sources[slot]
             self._running[task_id] = task, source
             # Commit after an empty poll, because IBM MQ moves poison messages within the session's transaction.
-            may_commit = slot.is_transacted and (task.commits or task.record.is_empty)
+            may_commit = slot.is_transacted and (task.commits or task.record.is_empty) and not is_extended
             sources.append(source.java)
             numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit, task.limit
-        self._java.submit(sources, numbers)
+        self._java.submit(sources, numbers, milliseconds)
 
     def collect(self, *, lingers: bool, reports_commits: bool) -> Iterator[TaskResult]:
         """Wait for a result or for `wake`, at most for the poll interval, and yield all results.

@@ -68,7 +68,9 @@ class ReadAheadReceiver(SettlingReceiver):
 
     def open(self) -> None:
         super().open()
-        self._may_prefetch = self.spec.kind == "queue" and self._can_use_second_connection()
+        self._may_prefetch = (
+            self.spec.kind == "queue" and not (self.ties.is_limited or self.ties.is_standby) and self._can_use_second_connection()
+        )
         if self._may_prefetch and self._context.profile.individual_acknowledge:
             self._singles_remaining = 0
 
@@ -97,6 +99,9 @@ class ReadAheadReceiver(SettlingReceiver):
         return self._pool.can_take
 
     def _fetch(self) -> None:
+        if self.ties.keeps_consumers and self._prefetching is None:
+            self._may_prefetch = False
+            self._pool.restrict_to_owner()
         if not self._singles_remaining and self._may_prefetch and self._prefetching is None:
             self._start_prefetching()
         if (record := self._prefetching or self._pool.take()) is None:
@@ -139,6 +144,7 @@ class ReadAheadReceiver(SettlingReceiver):
         if len(batch) > 1 or record is self._prefetching:
             self._mixed_batches[record] = [content for content, _ in batch]
         if record is not self._prefetching:
+            self.ties.received(batch[-1][0], time.monotonic())
             self._pool.advance()
         self._hold(record, len(batch))
         self._close_consumer(slot, self._receive_occasion())

@@ -1,7 +1,8 @@
 """Decides which of a receiver's sessions receive, commit or close their consumers next. It has no lock or clock, and calls no Java.
 
 An idle receiver has one poll. Each message that was already waiting allows one more poll at a time, and each empty poll one less.
-A session has one operation at a time, and may commit and then poll in the same operation.
+A session has one operation at a time, and may commit and then poll in the same operation. If `ConsumerTies` keeps the consumers,
+every one of them polls whenever its session is free.
 """
 
 from __future__ import annotations
@@ -9,24 +10,22 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from jmsclient.transport.contract import Arrival
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import FINISHING, FREE, HOLDING, Poll, SessionLedger, SessionRecord
+from jmsclient_jvm.receivers.ties import ConsumerTies, HasConsumer
 
 REDELIVERY_TIMEOUT = 15.0
 """Seconds for which rolled back messages are awaited. Another consumer may get them instead."""
 
-
-class HasConsumer(Protocol):
-    """The part of a session that the scheduler reads."""
-
-    @property
-    def consumer(self) -> object | None: ...
-
-
 S = TypeVar("S", bound=HasConsumer)
+
+
+def owner_of(ledger: SessionLedger[S]) -> SessionRecord[S]:
+    """Return the session to keep if only one may receive. The broker reserves messages for the consumer that received last."""
+    return max(ledger.records, key=lambda record: (record.session.consumer is not None or bool(record.poll), record.received_at))
 
 
 class Task(NamedTuple, Generic[S]):
@@ -54,12 +53,19 @@ class SessionScheduler(Generic[S]):
     Args:
         ledger: The sessions.
         closing_occasions: When a consumer must be closed.
+        ties: When a consumer must stay open instead.
         poll_interval: The seconds that an empty poll takes.
         keeps_order: Whether only one session may receive at a time, and none while a message is on its way back to the broker.
     """
 
     def __init__(
-        self, ledger: SessionLedger[S], closing_occasions: frozenset[Occasion], poll_interval: float, *, keeps_order: bool
+        self,
+        ledger: SessionLedger[S],
+        closing_occasions: frozenset[Occasion],
+        ties: ConsumerTies,
+        poll_interval: float,
+        *,
+        keeps_order: bool,
     ) -> None:
         self.polls = 0
         """The number of polls in progress."""
@@ -67,6 +73,7 @@ class SessionScheduler(Generic[S]):
         """The number of messages that the polls in progress may return."""
         self._ledger = ledger
         self._closing_occasions = closing_occasions
+        self._ties = ties
         self._poll_interval = poll_interval
         self._keeps_order = keeps_order
         self._max_polls = 1
@@ -105,10 +112,14 @@ class SessionScheduler(Generic[S]):
             group_size = 1  # another rollback would raise the delivery counts of the innocent members again
         if self._keeps_order and any(record.has_releases for record in records):
             demand = 0  # a later message would overtake those that are returning to the broker
+        if keeps_consumers := self._ties.keeps_consumers:
+            demand = self._prepare_consumers(plan, demand, now, can_grow=can_grow and len(records) < max_in_use)
         due = []
         for record in records:
             if record.ended_poll:
-                self._continue_or_stop_polling(plan, record, demand, group_size, now)
+                self._continue_or_stop_polling(
+                    plan, record, 0 if keeps_consumers and self._in_use >= max_in_use else demand, group_size, now
+                )
             if record.is_busy:
                 continue
             if record.must_close:
@@ -118,6 +129,18 @@ class SessionScheduler(Generic[S]):
                 due.append(record)
         if self._keeps_order and any(record.must_close for record in records):
             demand = 0  # or those that a consumer keeps until it is closed
+        if keeps_consumers:
+            lacks_session = self._poll_kept_consumers(plan, due, demand, group_size, max_in_use, now)
+        else:
+            lacks_session = self._poll_as_needed(plan, due, demand, group_size, max_in_use, now)
+        if lacks_session and can_grow and not self._is_opening and self._in_use < max_in_use:
+            self._is_opening = plan.opens_session = True
+        return plan
+
+    def _poll_as_needed(
+        self, plan: Plan[S], due: list[SessionRecord[S]], demand: int, group_size: int, max_in_use: float, now: float
+    ) -> bool:
+        """Finish the sessions that are due, and start as many polls as the backlog needs. Return whether a session is missing."""
         for record in self._ledger.free[::-1]:
             if not self._may_poll(demand) or self._in_use >= max_in_use:
                 break
@@ -125,9 +148,45 @@ class SessionScheduler(Generic[S]):
                 self._poll(plan, record, demand, group_size, now)
         for record in due:
             self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
-        if can_grow and not self._is_opening and self._may_poll(demand) and self._in_use < max_in_use:
-            self._is_opening = plan.opens_session = self._lacks_session(demand, group_size)
-        return plan
+        return self._may_poll(demand) and self._lacks_session(demand, group_size)
+
+    def _prepare_consumers(self, plan: Plan[S], demand: int, now: float, *, can_grow: bool) -> int:
+        """Close the surplus consumers or open the missing sessions. Return the demand that may be served meanwhile."""
+        records = self._ledger.records
+        if self._keeps_order:
+            owner = owner_of(self._ledger)
+            for record in records:
+                record.must_close |= record is not owner and record.session.consumer is not None
+        elif demand and can_grow and self._ties.is_spreading(now) and len(records) < self._ties.limit(now):
+            plan.opens_session, self._is_opening = not self._is_opening, True
+            return 0
+        return demand
+
+    def _poll_kept_consumers(
+        self, plan: Plan[S], due: list[SessionRecord[S]], demand: int, group_size: int, max_in_use: float, now: float
+    ) -> bool:
+        """Finish the sessions that are due, poll every free consumer, and add consumers. Return whether a session is missing."""
+        has_polled_in_vain = any(task.record.is_empty for task in plan.tasks)
+        unused = []
+        for record in [record for record in self._ledger.free if not record.is_busy]:
+            if record.session.consumer is None:
+                unused.append(record)
+            elif demand > self.promised and self._in_use < max_in_use:
+                self._poll(plan, record, demand, group_size, now)
+            elif has_polled_in_vain and now - record.idle_since > self._poll_interval / 2:
+                self._close_consumer(record, Occasion.NEGLECT)  # the queue's next message may be reserved for this consumer
+        for record in due:
+            self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
+        if demand <= self.promised:
+            return False
+        count = sum(record.session.consumer is not None or bool(record.poll) for record in self._ledger.records)
+        limit, minimum = (1, 1) if self._keeps_order else (self._ties.limit(now), self._ties.minimum(now))
+        while count < (limit if self._may_poll(demand) else minimum) and demand > self.promised and self._in_use < max_in_use:
+            if not unused:
+                return True
+            self._poll(plan, unused.pop(), demand, group_size, now)
+            count += 1
+        return False
 
     @property
     def _in_use(self) -> int:
@@ -149,8 +208,12 @@ class SessionScheduler(Generic[S]):
     def _continue_or_stop_polling(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
         """Poll the same session again if it is empty or its group is incomplete, because a message may be on its way to it."""
         occasion, record.ended_poll, head = record.ended_poll, None, record.group_head
-        if record.state is FREE:
+        if record.state is FREE and self._ties.keeps_consumers:
+            continues = demand > self.promised and record.session.consumer is not None
+        elif record.state is FREE:
             continues = self._may_poll(demand)
+        elif self._ties.is_limited and not self._keeps_order:
+            continues = False  # a second handler could get the further messages
         else:
             # Once a handler has the group, another member would only delay the commit.
             is_open = head is not None and not (head.handed_over or record.accepted or record.has_releases)
@@ -164,7 +227,7 @@ class SessionScheduler(Generic[S]):
     def _finish(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
         record.is_busy = True
         has_consumer = record.session.consumer is not None
-        if record.has_releases or (has_consumer and Occasion.COMMIT in self._closing_occasions):
+        if record.has_releases or (has_consumer and Occasion.COMMIT in self._closing_occasions and not self._ties.keeps_consumers):
             self._await_redeliveries(record, now)
             plan.to_finish.append(record)
         # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
@@ -179,8 +242,8 @@ class SessionScheduler(Generic[S]):
         return wanted > sum(record.is_busy and not record.poll and record.state is not HOLDING for record in self._ledger.records)
 
     def _close_consumer(self, record: SessionRecord[S], occasion: Occasion | None) -> None:
-        if occasion in self._closing_occasions and record.session.consumer is not None:
-            record.must_close = True
+        if occasion and occasion in self._closing_occasions and record.session.consumer is not None:
+            record.must_close |= self._ties.may_close(occasion, is_empty=record.is_empty)
 
     def _awaits_redeliveries(self, now: float) -> bool:
         return self._awaited_redeliveries > 0 and now < self._awaited_until
@@ -236,6 +299,12 @@ class SessionScheduler(Generic[S]):
                 if not (other.is_busy or other.ended_poll):
                     self._close_consumer(other, Occasion.IDLENESS)
         self._ledger.end_poll(record, len(arrivals), now)
+
+    def neglected(self) -> None:
+        """Record that there has been no demand for a while."""
+        for record in self._ledger.free:
+            if not record.is_busy:
+                self._close_consumer(record, Occasion.NEGLECT)
 
     def slow_down(self) -> None:
         """Go back to one poll at a time, because a poll has failed."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
@@ -23,6 +24,7 @@ from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import FINISHING, POLLING, SessionLedger, SessionRecord
+from jmsclient_jvm.receivers.ties import ConsumerRefusedError
 from jmsclient_jvm.slot import ConsumerSlot
 
 Record: TypeAlias = SessionRecord[ConsumerSlot]
@@ -43,7 +45,8 @@ class SettlingReceiver(PollingReceiver):
     def open(self) -> None:
         slot = self._ledger.records[0].session
         self._resolve(slot.session)
-        self._consumer_of(slot)
+        with suppress(ConsumerRefusedError):
+            self._consumer_of(slot)
         self._close_consumer(slot, Occasion.IDLENESS)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -165,13 +168,17 @@ class SettlingReceiver(PollingReceiver):
             if record.state is POLLING:
                 self._close_consumer(record.session, Occasion.IDLENESS)
 
+    def _close_neglected_consumers(self) -> None:
+        for record in tuple(self._ledger.records):
+            self._close_consumer(record.session, Occasion.NEGLECT)
+
     def _detach(self) -> None:
         records = tuple(self._ledger.records)
         for record in records:
             with record.session.lock:
                 if record.is_empty:
                     record.session.close()
-                else:
+                elif self.ties.may_close(Occasion.IDLENESS, is_empty=False):
                     record.session.close_consumer()
         if all(record.session.is_closed for record in records):
             self.dispose()

@@ -15,11 +15,14 @@ from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
+from jmsclient_jvm.receivers.ties import STANDBY_INTERVAL, ConsumerRefusedError
 from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
 """The timeout of one poll if the session has several receivers. It is short because they share one thread."""
+SPREAD_INTERVAL = 0.01
+"""Seconds between checks whether the other receivers of a pool have their consumers."""
 
 
 class Transaction:
@@ -107,11 +110,13 @@ class TransactedReceiver(PollingReceiver):
         self._transaction = transaction
         self._slot = transaction.slot
         self._slot.is_for_receiving = True
-        self._consumer: Any = None
+        self.consumer: Any = None
 
     def open(self) -> None:
         self._resolve(self._slot.session)
-        self._consumer = self._create_consumer(self._slot.session)
+        with suppress(ConsumerRefusedError):
+            if self._may_have_consumer():
+                self.consumer = self._open_consumer(self._slot.session, self)
         self._transaction.receivers.append(self)
         self.close_idle_consumer()
 
@@ -129,49 +134,67 @@ class TransactedReceiver(PollingReceiver):
 
     def close_idle_consumer(self) -> None:
         """Close the Java consumer if the transaction is empty. The next poll creates another."""
-        if Occasion.IDLENESS in self._closing_occasions and self._slot.work.is_empty:
+        if self._should_close(Occasion.IDLENESS, self._slot) and self._slot.work.is_empty:
             self._drop_consumer()
 
     _free_buffered_messages = close_idle_consumer
+
+    def _close_neglected_consumers(self) -> None:
+        if self._should_close(Occasion.NEGLECT, self._slot):
+            self._drop_consumer()
+
+    def _may_have_consumer(self) -> bool:
+        ties = self.ties
+        return self.consumer is not None or not ties.is_limited or ties.consumers < ties.limit(time.monotonic())
 
     def _can_fetch(self) -> bool:
         return self._transaction.active in (None, self)
 
     def _fetch(self) -> None:
-        slot, transaction = self._slot, self._transaction
-        timeout = None
-        if self._consumer is None:
-            self._consumer = self._create_consumer(slot.session)
+        slot, transaction, ties, now = self._slot, self._transaction, self.ties, time.monotonic()
+        timeout = ties.poll_milliseconds(self._context.poll_milliseconds, now)
+        if not self._may_have_consumer():
+            self._pause(STANDBY_INTERVAL)
+            return
+        if self.consumer is None:
+            self.consumer = self._open_consumer(slot.session, self)
         elif len(transaction.receivers) > 1:
             timeout = SHARED_POLL_MILLISECONDS
-        received = self._decoder.receive(self._consumer, timeout)
+        if ties.is_spreading(now) and ties.consumers < ties.minimum(now):
+            self._pause(SPREAD_INTERVAL)
+            return
+        received = self._decoder.receive(self.consumer, timeout)
         if received is not None:
             with transaction.lock:
                 slot.work.unsettled += 1
             transaction.active = self
-            if self.spec.pool_role is not None and self._receive_occasion() in self._closing_occasions:
+            ties.received(received[0], time.monotonic())
+            if self.spec.pool_role is not None and self._should_close(self._receive_occasion(), slot):
                 self._drop_consumer()
             self._deliver(received, slot.work)
         elif slot.work.is_empty:
             self._messages_since_empty_poll = 0
-            slot.commit_empty_poll()
+            if timeout <= self._context.poll_milliseconds:  # a longer poll is meant to save requests
+                slot.commit_empty_poll()
 
     def _recover(self, error: JmsClientError) -> None:
         if self._slot.work.is_empty:
             self._transaction.rollback()
-            if self._failure_occasion() in self._closing_occasions:
+            if self._should_close(self._failure_occasion(), self._slot):
                 self._drop_consumer()
         elif may_have_taken_message(error):  # force a rollback, because a commit would consume that message
             with self._transaction.lock:
                 self._slot.work.has_releases = True
 
     def _drop_consumer(self) -> None:
-        consumer, self._consumer = self._consumer, None
+        consumer, self.consumer = self.consumer, None
         if consumer is not None:
             self._context.close_consumer(consumer)
 
     def _detach(self) -> None:
-        self._drop_consumer()
+        if self._slot.work.is_empty or self.ties.may_close(Occasion.IDLENESS, is_empty=False):
+            self._drop_consumer()
+        self.consumer = None  # a kept consumer closes with its session, after the rollback
         self.is_disposed = True
         if self in self._transaction.receivers:
             self._transaction.receivers.remove(self)
@@ -197,7 +220,7 @@ class SpareReceiver(TransactedReceiver):
         self._shrink()
         if self._is_backing_off:
             return
-        if not self._slot.has_session and not self._slot.open_extra(self._request_shrink):
+        if not self._slot.has_session and not (self._may_have_consumer() and self._slot.open_extra(self._request_shrink)):
             self._pause(SHARE_INTERVAL)
             return
         if not self._is_resolved:

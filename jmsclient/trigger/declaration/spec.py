@@ -36,6 +36,7 @@ from jmsclient.options import (
 )
 from jmsclient.outbox.relay import Relay
 from jmsclient.selector import compile_selector
+from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.trigger.declaration.binding import STYLE_REQUIREMENTS, is_async, takes_transaction, transaction_style, wraps_async
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.keys import (
@@ -50,7 +51,6 @@ from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.xpath import is_xpath
 from jmsclient.trigger.middleware import Middleware, is_async_hook
 
-GROUP_ID = "JMSXGroupID"
 _HEADER = re.compile("JMS(?!X|_)")
 _SUBSCRIPTION_NAME = re.compile(r"[\w.-]{1,100}")
 """The names that every JMS provider must accept, with room for a suffix."""

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.key_order import KeyOrder, MayRun
+from jmsclient.trigger.pipeline.message_groups import MessageGroups
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
@@ -48,6 +50,7 @@ class AdmissionControl:
         flow_control: FlowControl,
         suspension: Suspension,
         shutdown: Shutdown,
+        groups: MessageGroups,
         one_per_commit: bool,
     ) -> None:
         declaration = context.declaration
@@ -73,11 +76,10 @@ class AdmissionControl:
         self._shutdown = shutdown
         self.one_per_commit = one_per_commit
         self.throttle = Throttle(context) if declaration.rate_limit or declaration.batch_wait else None
-        self._key_order: KeyOrder | None = None
-        if declaration.order_key is not None:
-            self._key_order = KeyOrder(
-                context, in_flight, settlements, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
-            )
+        self._groups = groups
+        self._key_order = KeyOrder(
+            context, in_flight, settlements, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
+        )
 
     def take(self, now: float) -> None:
         """Take the messages that may run now, and request more."""
@@ -86,7 +88,7 @@ class AdmissionControl:
         if self.is_paused():
             return
         free_slots = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
-        may_run = None if self._key_order is None else self._key_order.create_filter()
+        may_run = None if self._in_flight.order_key is None else self._key_order.create_filter()
         if not self._decided.has_backlog:
             self._decided_in_turn = self._owed = 0
         decided_first = not self._owed or self._decided.continues_batch
@@ -99,12 +101,18 @@ class AdmissionControl:
         if throttle is not None and not arrivals:
             free_slots = throttle.limit_to_batches(now, free_slots)
         if free_slots > len(arrivals) and not self._is_buffer_blocked():
-            if self._key_order is None or may_run is None:
-                arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
+            if may_run is None:
+                taken = self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
+                if self._groups.awaited_property and self._groups.starts_order(taken):
+                    self._begin_key_order(taken)
+                else:
+                    arrivals += taken
             else:
                 arrivals += self._key_order.take(free_slots - len(arrivals), may_run)
         if self._stop_flags.stopping:
             arrivals = self._shutdown.filter_taken(arrivals)
+        if self._groups.may_overlap and arrivals:
+            self._groups.check_overlap(arrivals[-1])  # a sample, because reading properties takes time
         if self.one_per_commit and arrivals:
             self._pause_until_commit()
         if throttle is not None and arrivals:
@@ -114,6 +122,13 @@ class AdmissionControl:
             self._owed = max(0, self._owed - len(arrivals))
             if self._may_take_decided():
                 self._take_decided(min(offered - len(arrivals), self.free_slots()), may_run)
+
+    def _begin_key_order(self, taken: list[Arrival]) -> None:
+        """Leave the first grouped messages to the next iteration, which takes them in their keys' order."""
+        self._intake.wake_on_every_batch = True
+        self._intake.put_back(taken)
+        if self.throttle is not None:
+            self.throttle.batch_wait = 0.0  # a batch has one message per key, so a busy group would wait before each message
 
     def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
         """Take decided messages, and return the number of slots that remain free."""
@@ -138,7 +153,7 @@ class AdmissionControl:
         if self.throttle is not None and self.throttle.wake_at is not None:
             return False
         buffered = self._intake.buffered > 0 and not self._is_buffer_blocked()
-        if buffered and self._key_order is not None:
+        if buffered and self._in_flight.order_key is not None:
             buffered = self._key_order.could_take()
         return buffered or self._intake.idle or self._may_take_decided()
 

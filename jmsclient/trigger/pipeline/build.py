@@ -28,6 +28,7 @@ from jmsclient.trigger.pipeline.history_outage import HistoryOutage
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.loop import Pipeline, PipelineParts
+from jmsclient.trigger.pipeline.message_groups import MessageGroups
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
@@ -187,6 +188,7 @@ def build_pipeline(
         flow_control=flow_control,
         suspension=suspension,
         shutdown=shutdown,
+        groups=MessageGroups(declaration, capabilities().order_property, in_flight, lane_group),
         one_per_commit=source.one_per_commit,
     )
     results = CallResults(

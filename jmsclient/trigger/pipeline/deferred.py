@@ -171,7 +171,7 @@ class DeferredMessages:
         if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported_ids:
             return
         self._reported_ids.append(message_id)
-        name, order_key = self._declaration.name, self._declaration.order_key
+        name, order_key = self._declaration.name, self._in_flight.order_key
         others = "all others" if order_key is None else f"others with the same {order_key!r}"
         lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
         owner, lease_hint = None if item.entry is None else item.entry.owner, ""
@@ -186,7 +186,7 @@ class DeferredMessages:
             f"trigger {display_name(name)!r} keeps its order: {others} wait for message {message_id}, "
             f"which {description} in {seconds:.3g} s{lease_hint}"
         )
-        ordering_hint = "; ordered=False lets them pass" if order_key is None else ""
+        ordering_hint = "; ordered=False lets them pass" if self._declaration.order_key is None else ""
         emit(
             "trigger",
             "order_waits",

@@ -129,6 +129,9 @@ class FlowControl:
         """Resize a `SessionWindow`. `waiting` are the messages that wait for a retry, a lease or their release."""
         window, buffer = self.session_window, self._intake.buffer
         assert window is not None
+        if self._pacer.is_active and not self._rate_limited and self._intake.keeps_groups:
+            self._pacer.is_active, buffer.max_prefetched = False, window.plan.limit  # a consumer without demand loses its groups
+            self._intake.top_up()
         received_ahead = window.receives_ahead
         size = window.fit(history, sum(id(arrival) in buffer.checked_out for arrival in waiting))
         if size != buffer.window:

@@ -45,7 +45,7 @@ class KeyOrder:
         self._claim_batcher = claim_batcher
         self._deferred = deferred
         self._flow_control = flow_control
-        self._warned_no_key = False
+        self._warned_no_key = context.declaration.order_key is None  # without `order_by`, a message needs no key
 
     def create_filter(self) -> MayRun:
         """Return a predicate for whether a message may run now.

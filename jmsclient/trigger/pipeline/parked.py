@@ -215,7 +215,7 @@ class DecidedCopies(Receiver):
             if outcome.verb is Verb.ACCEPT or outcome == TAKEN_ELSEWHERE:
                 self._finished.add(key)
             else:
-                self._released[key] = None if self._declaration.order_key is None else self._in_flight.key_of(arrival)
+                self._released[key] = self._in_flight.key_of(arrival)
         if self._declaration.serial and outcome.verb is not Verb.ACCEPT:
             self._waiting.clear()
             self._has_more = self._needs_page = False

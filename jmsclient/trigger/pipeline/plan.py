@@ -12,12 +12,15 @@ from jmsclient.destination import Persistence, display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.jms.read_ahead import ReadAheadDecision, decide, inhibited_by_history
 from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
-from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.capabilities import GROUP_ID, Capabilities
 from jmsclient.transport.contract import QueueReadAhead, ReceiverSpec
+from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient.trigger.declaration.spec import Declaration
 
 ORDERED_FACTOR = 4
 """Enlarges the window with `order_by`, because messages that wait behind another with the same key keep no handler busy."""
+MAX_GROUP_CONSUMERS = 32
+"""The number of consumers for message groups beyond which each handler has only one, because they all poll an idle queue."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -30,6 +33,8 @@ class SessionPlan:
     concurrency: int
     """The value for `ReceiverSpec.concurrency`."""
     may_receive_ahead: bool
+    may_share: bool
+    """Whether the history makes it safe for messages to share a session and a commit."""
     may_group: bool
     """Whether the messages of a batch may share a session and a commit."""
 
@@ -46,6 +51,7 @@ class LanePlan:
     takes_all: bool
     """Whether the broker may settle every message as it sends it."""
     sessions: SessionPlan | None
+    consumers: ConsumerPlan | None
     one_per_commit: bool
     """Whether a commit would also consume a prefetched message, so that the lane fetches only between transactions."""
     pool_role: Literal["first", "spare"] | None
@@ -66,7 +72,7 @@ def plan_lane(
     """
     one_per_commit = declaration.transacted and capabilities.commit_takes_delivered
     limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity
-    sessions = None
+    sessions, is_shareable = None, spec.kind in ("queue", "shared_durable")
     if one_per_commit:
         declaration = replace(declaration, prefetch=1)
     elif limit is not None and needed > limit:
@@ -76,7 +82,11 @@ def plan_lane(
             "consumer; lower concurrency, batch or prefetch, or raise the connection's limit (sessions= in a Java client's URL)"
         )
     elif not capabilities.prefetch_by_default:
-        sessions = _plan_sessions(declaration, limit, is_shareable=spec.kind in ("queue", "shared_durable"))
+        # If the broker keeps the order of the keys, several sessions may receive at once.
+        broker_orders = (
+            is_shareable and declaration.concurrency > 1 and declaration.order_key == capabilities.order_property == GROUP_ID
+        )
+        sessions = _plan_sessions(declaration, limit, is_shareable=is_shareable, broker_orders=broker_orders)
         declaration = replace(declaration, prefetch=sessions.limit)
     elif limit is not None and declaration.window > limit:
         declaration = replace(declaration, prefetch=limit)
@@ -91,24 +101,43 @@ def plan_lane(
         read_ahead=read_ahead,
         takes_all=declaration.destination.persistence is Persistence.NON and read_ahead.used,
         sessions=sessions,
+        consumers=_plan_consumers(declaration, sessions, reads_ahead=read_ahead.used) if is_shareable else None,
         one_per_commit=one_per_commit,
         pool_role=("spare" if number % declaration.parallel_lanes else "first") if is_elastic else None,
     )
 
 
-def _plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool) -> SessionPlan:
+def _plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool, broker_orders: bool) -> SessionPlan:
     """`is_shareable` is whether the source allows several consumers, as a queue or a shared durable subscription does."""
+    if broker_orders:
+        declaration = replace(declaration, order_by=None)
     has_history, is_keyed = declaration.history is not None, declaration.order_key is not None
     needed = declaration.prefetch or declaration.capacity * (ORDERED_FACTOR if is_keyed else 1)
     largest = declaration.window if has_history and not declaration.serial else needed
     limit = min(largest, max_unsettled or largest)
     is_parallel = is_shareable and declaration.concurrency > 1 and not is_keyed
+    may_share = declaration.durable and declaration.on_error != "redeliver"
     return SessionPlan(
         minimum=min(needed, limit),
         limit=limit,
         concurrency=declaration.capacity if is_parallel else 1,
         may_receive_ahead=is_parallel and declaration.durable and declaration.batch == 1 and needed < limit,
-        may_group=is_shareable and declaration.batch > 1 and declaration.durable and declaration.on_error != "redeliver",
+        may_share=may_share and not declaration.serial,
+        may_group=may_share and is_shareable and declaration.batch > 1,
+    )
+
+
+def _plan_consumers(declaration: Declaration, sessions: SessionPlan | None, *, reads_ahead: bool) -> ConsumerPlan:
+    handlers = limit = declaration.concurrency * declaration.parallel_lanes
+    if sessions is not None and not sessions.may_group:
+        limit = max(handlers, min(2 * handlers if sessions.may_receive_ahead else sessions.minimum, MAX_GROUP_CONSUMERS))
+    ignores_groups = not declaration.ordered or (reads_ahead and not declaration.serial)
+    return ConsumerPlan(
+        trigger=declaration.name,
+        handlers=handlers,
+        batch=declaration.batch,
+        limit=limit,
+        groups="ignored" if ignores_groups else "expected" if declaration.order_key == GROUP_ID else "possible",
     )
 
 

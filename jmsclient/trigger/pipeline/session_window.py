@@ -30,6 +30,10 @@ class SessionWindow:
         """Return how many messages may share a commit. After a rollback, the history must recognise those that have run."""
         return self._batch if self._is_checked else 1
 
+    def may_share(self) -> bool:
+        """Return whether the messages of different calls may share a commit, under the same condition."""
+        return self.plan.may_share and self._is_checked
+
     def observe(self, calls: Iterable[WorkItem | ResolverCall]) -> None:
         """Learn from the calls that are about to start whether the history would recognise a redelivery."""
         for item in calls:

@@ -25,7 +25,7 @@ class Throttle:
         self._stop_flags = context.stop_flags
         self._intake = context.intake
         self._limiter = limiter = context.rate_limiter
-        self._batch_wait = declaration.batch_wait
+        self.batch_wait = declaration.batch_wait
         self._full_batch_size = min(
             declaration.batch, declaration.window, declaration.batch if limiter is None else limiter.burst_size
         )
@@ -48,13 +48,13 @@ class Throttle:
         over.
         """
         buffered = self._intake.buffered
-        if not self._batch_wait or self._stop_flags.stopping:
+        if not self.batch_wait or self._stop_flags.stopping or not self._intake.fills_batches:
             return free_slots
         if not 0 < buffered < min(self._full_batch_size, free_slots):
             self._batch_deadline = None
             return free_slots if buffered >= free_slots else buffered - buffered % self._full_batch_size
         if self._batch_deadline is None:
-            self._batch_deadline = now + self._batch_wait
+            self._batch_deadline = now + self.batch_wait
         if now >= self._batch_deadline:
             return free_slots
         self.wake_at = self._batch_deadline

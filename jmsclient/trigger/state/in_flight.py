@@ -12,6 +12,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.jms.receiving.failure_tracker import FailureTracker
 from jmsclient.transport.contract import Arrival
+from jmsclient.trigger.declaration.keys import order_key_function
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.lane_group import DuplicateWaiters
@@ -97,8 +98,12 @@ class InFlight:
         self.duplicate_waiters = duplicate_waiters
         self.replacing = 0
         """The number of messages being replaced by a copy on their own queue. The copy can arrive before its send is confirmed."""
-        self._order_key, self._serial = declaration.order_key, declaration.serial
+        self.order_key, self._serial = declaration.order_key, declaration.serial
         self.key_of = declaration.order_key_function()
+
+    def order_by(self, name: str) -> None:
+        """Order the messages by this property from now on, although the trigger has no `order_by`."""
+        self.order_key, self.key_of = name, order_key_function(name, 0)
 
     def track(self, item: WorkItem) -> None:
         """Add the message to the running messages."""
@@ -114,4 +119,4 @@ class InFlight:
 
     def is_ordered(self, arrival: Arrival) -> bool:
         """Return whether later messages have to wait for this one (TR-62, TR-71)."""
-        return self._serial or (self._order_key is not None and self.key_of(arrival) is not None)
+        return self._serial or (self.order_key is not None and self.key_of(arrival) is not None)

@@ -142,5 +142,7 @@ class LaneGroup:
     """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
+    overlap_warning: threading.Lock = field(default_factory=threading.Lock)
+    """The lane that warns of overlapping message groups acquires this lock for good, so that the trigger warns once."""
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

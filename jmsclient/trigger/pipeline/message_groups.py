@@ -1,0 +1,64 @@
+"""Notices the messages that their producer has grouped, so that a trigger keeps their order or warns that it does not.
+
+Requires the pipeline lock. Rules: TR-71.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from cachetools import LRUCache
+
+from jmsclient.destination import display_name
+from jmsclient.events import emit
+from jmsclient.transport.capabilities import GROUP_ID
+from jmsclient.transport.contract import Arrival
+from jmsclient.trigger.declaration.keys import order_key_function
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.lane_group import LaneGroup
+
+_group_of = order_key_function(GROUP_ID, 0)
+
+
+class MessageGroups:
+    """Inspects the messages that one lane takes. For `order_property`, see `Capabilities`."""
+
+    def __init__(self, declaration: Declaration, order_property: str | None, in_flight: InFlight, lane_group: LaneGroup) -> None:
+        self._declaration = declaration
+        self._in_flight = in_flight
+        self._warning = lane_group.overlap_warning
+        self._keys: LRUCache[object, object] = LRUCache(maxsize=1000)  # the `order_by` key of each recent group
+        wants_order = declaration.ordered and not declaration.serial and declaration.join is None
+        is_concurrent = declaration.concurrency * declaration.parallel_lanes > 1
+        self.may_overlap = wants_order and is_concurrent and (declaration.order_key or order_property) != GROUP_ID
+        """Whether `check_overlap` has to be called."""
+        needs_key = wants_order and declaration.order_key is None and not declaration.transacted
+        self.awaited_property = order_property if needs_key else None
+        """The property that becomes the lane's order key once a message has it. Until then, the lane pays for no ordering."""
+        self._key_of = order_key_function(self.awaited_property, 0)
+
+    def starts_order(self, arrivals: Sequence[Arrival]) -> bool:
+        """Make `awaited_property` the lane's order key if one of these messages has it, and return whether that was the case."""
+        if self.awaited_property is None or all(self._key_of(arrival) is None for arrival in arrivals):
+            return False
+        self._in_flight.order_by(self.awaited_property)
+        self.awaited_property = None
+        return True
+
+    def check_overlap(self, arrival: Arrival) -> None:
+        """Warn once if this message has a group whose messages may run at the same time."""
+        if (group := _group_of(arrival)) is None:
+            return
+        if (key := self._in_flight.key_of(arrival)) is not None and self._keys.setdefault(group, key) == key:
+            return
+        self.may_overlap = False
+        if self._warning.acquire(blocking=False):
+            declaration = self._declaration
+            remedy = "concurrency=1" if declaration.transacted else "order_by=True"
+            text = (
+                f"trigger {display_name(declaration.name)!r} may run messages with the same {GROUP_ID} at the same time; "
+                f"set {remedy} to keep their order{'' if declaration.order_key else ', or ordered=False if it does not matter'}"
+            )
+            emit("trigger", "groups_overlap", text, level=logging.WARNING, trigger=declaration.name)
