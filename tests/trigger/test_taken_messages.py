@@ -142,3 +142,23 @@ def test_failed_start_of_a_join_runs_the_messages_that_its_first_lane_took(price
     with pytest.raises(InvalidDestinationError):
         prices.worker.start()
     assert seen == PRICES
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"history_unavailable": "in_doubt", "in_doubt": "redeliver"},
+        {"history_unavailable": "resolver", "resolver": fail, "on_retry_failure": "suspend"},
+    ],
+    ids=["redeliver", "suspend"],
+)
+def test_undecided_message_is_dead_lettered(switchable, settings):
+    url, history = f"embedded:{uuid4().hex}", switchable(MemoryHistory())
+    worker = Worker(url, history=history)
+    worker.trigger("prices?RAALD=YES", name="t", non_persistent="read_ahead", **settings)(fail)
+    with connect(url) as connection:
+        with worker:
+            history.failing_command, trigger = Command, worker.triggers["t"]
+            connection.send("prices", "1", persistent=False)
+            wait_until(lambda: trigger.state == "suspended" or trigger.counters["dead_lettered"])
+        assert [message.text for message in connection.create_session().create_browser("DLQ")] == ["1"]

@@ -111,7 +111,8 @@ class Deployment:
                 self.world.log("puts back", order.name)
                 with suppress(IllegalStateError):  # a queue that refuses sends also refuses deletions and moves
                     if is_from_topic:
-                        self.broker.administration.delete(queue, message_ids=[letter.message_id])
+                        selector = f"order = '{order.name}'"  # another order may have the same message id
+                        self.broker.administration.delete(queue, selector, message_ids=[letter.message_id])
                     else:
                         self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
 

@@ -34,6 +34,9 @@ class EventLoop(asyncio.BaseEventLoop):
                 task.get_coro().close()
         super().close()
 
+    async def shutdown_asyncgens(self) -> None:
+        """Do nothing, because the number of steps would depend on which finished generators the garbage collector has freed."""
+
     def set_default_executor(self, executor: object) -> None:
         """Do nothing, because the simulated handlers start no threads."""
 

@@ -305,6 +305,8 @@ def in_doubt_has_a_cause(state: FinalState) -> Iterator[str]:
 def buffered_is_not_in_doubt(state: FinalState) -> Iterator[str]:
     """Check that a lost link makes no order In Doubt that the only worker received every time and never started (TR-30)."""
     broker, config = state.deployment.broker, state.config
+    if broker.capabilities.count_after_loss != "raised":  # the worker then cannot tell what has raised a count
+        return
     if config.history or config.resolver or len(state.deployment.hosts) > 1 or not state.faults <= {"cut_link"}:
         return
     for name, reason in state.dead_letters:

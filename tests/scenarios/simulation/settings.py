@@ -141,8 +141,6 @@ def _fit_history(config: SimpleNamespace) -> None:
         config.message_ids = "uuid"
     elif config.message_ids == "reused" and config.body_check is False:
         config.message_ids = "unique"
-    elif config.message_ids == "reused" and config.subscription and config.source == "or":
-        config.message_ids = "unique"  # the operator deletes a topic's dead letter by its id, which would also hit the queue's
     config.resolver |= config.history_unavailable == "resolver"
     config.outbox &= config.history and not config.transacted and config.history_unavailable in ("suspend", "in_doubt")
 
