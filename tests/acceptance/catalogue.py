@@ -1,6 +1,7 @@
 """Collects the scenes from the modules in `scenes/`.
 
 A scene is a function that takes a `Stage`, and that returns with all queues empty. Its name is its row in the report.
+It may return a note for that row, if it passes only by a documented fallback.
 """
 
 import importlib

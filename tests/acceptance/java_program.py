@@ -18,7 +18,7 @@ PERSISTENT = 2
 PROPERTIES = {
     "Boolean": True, "Byte": -7, "Short": 300, "Int": 70_000, "Long": 5, "Float": 0.1, "Double": 1e300, "String": TEXT,
 }  # fmt: skip
-BODY_VALUES = {**PROPERTIES, "Char": "é", "Bytes": b"\x00\xff", "Object": None}
+BODY_VALUES = {**PROPERTIES, "Char": "é", "Bytes": b"\x00\xff"}
 """A value for each JMS type, by the type's name in methods such as `setInt`."""
 HEADERS = ("CorrelationID", "Type", "Priority", "DeliveryMode")
 
@@ -93,9 +93,11 @@ class JavaProgram:
             "large bytes": lambda: self._bytes(bytes(range(256)) * 800),
             "empty bytes": session.createBytesMessage,
             "map": lambda: self._map(BODY_VALUES),
+            "map with null": lambda: self._map({"Object": None}),
             "empty map": session.createMapMessage,
             "nested map": lambda: self._map({"Object": jpype.JClass("java.util.ArrayList")(["tea, green", "milk"])}),
-            "stream": self._stream,
+            "stream": lambda: self._stream(BODY_VALUES),
+            "stream with null": lambda: self._stream({"Object": None}),
             "object": lambda: session.createObjectMessage(jpype.JString(TEXT)),
             "binary correlation id": lambda: session.createTextMessage(TEXT),
             "expiring": lambda: session.createTextMessage(TEXT),
@@ -113,9 +115,9 @@ class JavaProgram:
             getattr(message, f"set{name}")(name, value)
         return message
 
-    def _stream(self):
+    def _stream(self, values):
         message = self._session.createStreamMessage()
-        for name, value in BODY_VALUES.items():
+        for name, value in values.items():
             getattr(message, f"write{name}")(value)
         return message
 
@@ -143,15 +145,23 @@ class JavaProgram:
         if isinstance(message, api.BytesMessage):
             data = jpype.JByte[message.getBodyLength()]
             message.readBytes(data)
-            return {"body": "bytes", "bytes": bytes(data)}
+            return {"body": "serialised bytes" if bytes(data) == _serialised(TEXT) else "bytes", "bytes": bytes(data)}
         if isinstance(message, api.MapMessage):
             names = sorted(map(str, message.getMapNames()))
             return {"body": "map", "names": names, **{name: _typed(message.getObject(name)) for name in names}}
         if isinstance(message, api.StreamMessage):  # the last read must find the end
-            return {"body": "stream", **{name: _attempt(lambda: _typed(message.readObject())) for name in (*BODY_VALUES, "end")}}
+            items = [_attempt(lambda: _typed(message.readObject())) for _ in range(len(BODY_VALUES) + 1)]
+            return {"body": "stream", **{f"item {index}": item for index, item in enumerate(items)}}
         if isinstance(message, api.ObjectMessage):
             return {"body": "object", "object": _attempt(lambda: _typed(message.getObject()))}
         return {"body": None}
+
+
+def _serialised(value):
+    output = jpype.JClass("java.io.ByteArrayOutputStream")()
+    with jpype.JClass("java.io.ObjectOutputStream")(output) as stream:
+        stream.writeObject(value)
+    return bytes(output.toByteArray())
 
 
 def _typed(value):

@@ -34,10 +34,13 @@ EXCEPTIONS = {
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name,),  # version 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
+    # JMS can create an ObjectMessage only from a deserialised object, and jmsclient lets Java deserialise nothing.
+    "a parked ObjectMessage is forwarded as a BytesMessage": (*(kind.name for kind in JAVA_CLIENTS), "weblogic"),
 }
-"""The providers on which a scene may be not applicable, by reason. Any other scene that does not pass fails its test."""
+"""The providers on which a scene may be not applicable, or may pass with a note, by reason."""
 
 _QUEUES = ("q.source", "q.output", "q.failed")
+_FORBIDDEN = "forbidden.Q"
 _QUICK_START = {"JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1"}
 
 
@@ -48,7 +51,8 @@ def running(name, tmp_path_factory):
         store = tmp_path_factory.mktemp("store") / "broker.db"
         yield Target(url=f"embedded:?store={store}&attach=yes", queues=_QUEUES, topic="topic:///T0")
     elif name == "ibm_mq":
-        yield Target(url=ibm_mq_double.URL, queues=_QUEUES, environment={**_QUICK_START, "CLASSPATH": ibm_mq_double.classpath()})
+        environment = {**_QUICK_START, "CLASSPATH": ibm_mq_double.classpath(), "FORBIDDEN_QUEUE": _FORBIDDEN}
+        yield Target(url=ibm_mq_double.URL, queues=_QUEUES, forbidden_queue=_FORBIDDEN, environment=environment)
     elif name == "weblogic":
         yield _weblogic_target()
     else:
@@ -65,7 +69,7 @@ def _server_target(server):
         queues=queues,
         topic=topic,
         java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
-        forbidden_queue="forbidden.Q" if isinstance(server, Artemis) else None,
+        forbidden_queue=_FORBIDDEN if isinstance(server, Artemis) else None,
         environment=_QUICK_START,
     )
 

@@ -38,13 +38,26 @@ def check_drained(stage):
 
 
 def play(stage, name):
-    unsubscribe = events.subscribe(lambda event: event.level >= logging.WARNING and stage.events.append(event.name))
+    stop_listening = events.subscribe(lambda event: event.level >= logging.WARNING and stage.events.append(event.name))
     try:
-        all_scenes()[name](stage)
+        note = all_scenes()[name](stage)
+    except NotApplicable:
+        stage.drain(stage.source)  # the scene may already have sent its messages
+        raise
     finally:
-        unsubscribe()
+        stop_listening()
     stage.unsubscribe()
     check_drained(stage)
+    return note
+
+
+def unsubscribe(stage):
+    try:
+        stage.unsubscribe()
+    except AssertionError as failure:
+        if "InvalidDestinationError" not in str(failure):  # the scene may have failed before it subscribed
+            raise
+        stage.subscription_marker.unlink()
 
 
 def purge(stage):
@@ -72,7 +85,7 @@ def _result_of(action, stage, arguments):
 
 
 def serve(pipe):
-    actions = {action.__name__: action for action in (check_empty, check_drained, play, purge, Stage.unsubscribe)}
+    actions = {action.__name__: action for action in (check_empty, check_drained, play, purge, unsubscribe)}
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with suppress(EOFError, OSError):
         while True:

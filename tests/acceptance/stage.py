@@ -43,7 +43,7 @@ class Stage:
         self.target, self.folder, self.url = target, folder, target.url
         self.source, self.output, self.failed = target.queues
         self.history_url = f"sqlite:{folder / 'history.db'}"
-        self._subscribed = folder.with_name("subscribed")
+        self.subscription_marker = folder.with_name("subscribed")
         self.events = []
         """The names of the warnings and errors that the library has emitted during the scene."""
 
@@ -85,13 +85,13 @@ class Stage:
         self.require("durable_subscriptions")
         if self.target.topic is None:
             raise NotApplicable("TOPIC")
-        self._subscribed.touch()  # a file, because another process cleans up after a failure
+        self.subscription_marker.touch()  # a file, because another process cleans up after a failure
         return self.target.topic, self.target.subscription
 
     def unsubscribe(self):
-        if self._subscribed.exists():
+        if self.subscription_marker.exists():
             self.cli("subscriptions", "unsubscribe", self.target.subscription, "--topic", self.target.topic, "--yes")
-            self._subscribed.unlink()
+            self.subscription_marker.unlink()
 
     def worker(self, handler, source=None, **settings):
         """Return a worker with one trigger, to be run in a `with` block. `settings` are those of `Worker.trigger`."""

@@ -4,7 +4,7 @@ import pytest
 
 from tests.acceptance.catalogue import all_scenes
 from tests.acceptance.providers import EXCEPTIONS, IN_EVERY_CI_RUN, PROVIDERS, running
-from tests.acceptance.runner import NOT_APPLICABLE, PASSED, Runner
+from tests.acceptance.runner import FAILED, Runner
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -26,4 +26,5 @@ def runner(provider, tmp_path_factory):
 def test_scene_passes_or_is_a_listed_exception(provider, runner, scene):
     outcome, detail, log = runner.run(scene)
     print(log)
-    assert outcome == (NOT_APPLICABLE if provider in EXCEPTIONS.get(detail, ()) else PASSED), detail
+    assert outcome != FAILED, detail
+    assert not detail or provider in EXCEPTIONS.get(detail, ()), f"{outcome}, and not in EXCEPTIONS: {detail}"

@@ -5,6 +5,9 @@ from jmsclient.transport.registry import parse_failover_urls, uses_java
 from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, wait_until
 
+OBJECT_AS_BYTES = "parked object: body was 'object', is 'serialised bytes'"
+"""The one difference that docs/reference/jvm.md allows. JMS can create an ObjectMessage only from a deserialised object."""
+
 
 def copies_by_route(stage, send, receive):
     """Yield the name of each route, and the samples that arrive by it."""
@@ -50,7 +53,8 @@ def compare_copies(stage, send, receive):
             for name, value in fields.items()
             if value != originals[kind].get(name, value)  # a body of another kind has other fields
         ]
-    assert not differences, "\n".join(differences)
+    assert set(differences) <= {OBJECT_AS_BYTES}, "\n".join(differences)
+    return "a parked ObjectMessage is forwarded as a BytesMessage" if differences else None
 
 
 @scene
@@ -61,7 +65,7 @@ def java_messages_are_copied_whole(stage):
     from tests.acceptance.java_program import java_program  # the other scenes run without JPype
 
     with java_program(urls.endpoints[0]) as java:
-        compare_copies(stage, lambda: java.send_samples(stage.source, reply_to=stage.output), java.receive)
+        return compare_copies(stage, lambda: java.send_samples(stage.source, reply_to=stage.output), java.receive)
 
 
 @scene

@@ -45,6 +45,7 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
         stage.send("late second", reply_to=replies)
         stage.send("coffee", reply_to=stage.output)
         expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
-    # A request is parked if the provider's error does not say that its queue has gone.
-    expect("other parked requests", set(stage.parked()) - {"late first", "late second"}, set())
+    kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
+    expect("other parked or dead-lettered requests", kept - {"late first", "late second"}, set())
     expect("lost connections", stage.events.count("link_lost"), 0)
+    return "late requests are parked or dead-lettered, because jmsclient does not know the provider's error" if kept else None

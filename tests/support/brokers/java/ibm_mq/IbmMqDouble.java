@@ -20,7 +20,7 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     /** Queues that cannot be opened (2085). All others exist. */
     public static final Set<String> missing = ConcurrentHashMap.newKeySet();
-    /** Queues that the user may not open (2035). */
+    /** Queues that the user may not open (2035). The variable FORBIDDEN_QUEUE can name the first one. */
     public static final Set<String> forbidden = ConcurrentHashMap.newKeySet();
     /** Queues with GET(DISABLED) (2016), and with PUT(DISABLED) (2051). */
     public static final Set<String> getDisabled = ConcurrentHashMap.newKeySet(), putDisabled = ConcurrentHashMap.newKeySet();
@@ -45,6 +45,10 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     private static final Map<String, Deque<Stored>> queues = new ConcurrentHashMap<>();
     private static final Set<DoubleConnection> connections = ConcurrentHashMap.newKeySet();
+
+    static {
+        Optional.ofNullable(System.getenv("FORBIDDEN_QUEUE")).ifPresent(forbidden::add);
+    }
 
     /** Returns the descriptor of a persistent UTF-8 text. */
     public static MQMD descriptor() {
