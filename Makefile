@@ -13,12 +13,12 @@ VENV := .venv
 BIN := $(VENV)/bin
 
 # Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
-# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the `jvm` extra, which `dev` includes.
+# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the Java extras, which `dev` includes.
 STAMP := $(VENV)/.installed
 QUICK_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-test)
 DEMO_STAMP := $(firstword $(wildcard $(QUICK_STAMP)) $(VENV)/.installed-library)
 JVM_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-jvm)
-$(VENV)/.installed-jvm: EXTRAS := [jvm]
+$(VENV)/.installed-jvm: EXTRAS := [java-objects,jvm]
 $(VENV)/.installed: EXTRAS := [dev]
 $(VENV)/.installed-test: EXTRAS := [test]
 

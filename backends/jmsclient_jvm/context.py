@@ -26,7 +26,14 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.client_log import hide_in_log
-from jmsclient_jvm.errors import SendRefusedAtCommitError, describe, find_secrets, standard_error, without_secrets
+from jmsclient_jvm.errors import (
+    AddressMissingError,
+    SendRefusedAtCommitError,
+    describe,
+    find_secrets,
+    standard_error,
+    without_secrets,
+)
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
@@ -65,6 +72,8 @@ class JvmContext:
         self.synchronous_sends_until = -math.inf
         self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The `ConsumerTies` that the receivers of each consumer pool share."""
+        self.own_temporaries: dict[str, Any] = {}
+        """The temporary destinations that this connection created, by address. Some clients consume only from that very object."""
         self.dependents: set[Any] = set()
         """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
@@ -311,7 +320,7 @@ class JvmContext:
     def diagnose(self, error: Exception, default: type[JmsClientError] = JmsClientError) -> JmsClientError:
         """Translate the exception of a Java call, and end the connection if the connection no longer works."""
         translated = self.translate(error, default)
-        if isinstance(translated, SendRefusedAtCommitError):
+        if isinstance(translated, SendRefusedAtCommitError | AddressMissingError):
             self.expect_refusals()
         if isinstance(translated, ConnectionLostError) or (translated is not error and not self.is_alive()):
             self.lose(translated)

@@ -18,6 +18,10 @@ class AddressFullError(errors.ResourceAllocationError):
     """Artemis, or a broker that is derived from it, refused a send because the address is full."""
 
 
+class AddressMissingError(errors.InvalidDestinationError):
+    """Artemis, or a broker that is derived from it, refused a send because the address was deleted."""
+
+
 class SendRefusedAtCommitError(errors.TransactionRolledBackError):
     """The broker rolled a transaction back, because it had refused a send for which the client did not wait."""
 
@@ -92,4 +96,8 @@ def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
             if kind is errors.TransactionRolledBackError and _OUTCOME_UNKNOWN.search(text):
                 return errors.TransactionInDoubtError(f"{text}; the broker may have committed the transaction")
             return kind(f"{text}; {advice}")
+    if "AMQ229032" in text:  # Artemis reports some missing permissions to an AMQP client as internal errors
+        return errors.ConfigurationError(f"{text}; {_CHECK_USER}")
+    if "errorType=ADDRESS_DOES_NOT_EXIST" in text:
+        return AddressMissingError(f"{text}; check the name, or create it on the broker")
     return AddressFullError(text) if "errorType=ADDRESS_FULL" in text else None

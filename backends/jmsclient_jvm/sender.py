@@ -101,7 +101,10 @@ class JvmSender(Sender):
             self._producer: Any = session.createProducer(self._target)
             self._session, self._delay, self._is_synchronous = session, 0, False
         context = self._context
-        is_synchronous = self._is_temporary or context.clock.monotonic() < context.synchronous_sends_until
+        expects_refusals = context.clock.monotonic() < context.synchronous_sends_until
+        if self._is_temporary and expects_refusals and context.profile.is_deleted(session, self._target):
+            raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone")
+        is_synchronous = self._is_temporary or expects_refusals
         if is_synchronous != self._is_synchronous:
             context.profile.set_synchronous(context.factory, self._producer, is_synchronous)
             self._is_synchronous = is_synchronous

@@ -24,7 +24,7 @@ from jmsclient.errors import (
 from jmsclient.transport.contract import ACCEPT, Receiver, ReceiverSpec, Sender, Sink, TransportSession
 from jmsclient.transport.default_outcome import default_outcome
 from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
-from jmsclient_jvm.errors import AddressFullError
+from jmsclient_jvm.errors import AddressFullError, AddressMissingError
 from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceiver, SettledReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
@@ -118,7 +118,7 @@ class JvmSession(TransportSession):
             yield from future.wait_in_steps(deadline, "the commit")
         except TransactionRolledBackError:
             raise
-        except (ConfigurationError, AddressFullError) as error:  # Artemis reports a refused send only at the commit
+        except (ConfigurationError, AddressFullError, AddressMissingError) as error:  # Artemis refuses a send only at the commit
             raise TransactionRolledBackError(f"the broker refused the transaction: {error}") from error
         except JmsClientError as error:
             raise TransactionInDoubtError(f"the commit was not confirmed: {error}") from error

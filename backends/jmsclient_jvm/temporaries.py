@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Literal
 
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import IllegalStateError, UnsupportedFeatureError
@@ -20,7 +20,7 @@ class TemporaryDestinations:
 
     def __init__(self, context: JvmContext) -> None:
         self._slot = Slot(context, AUTO)
-        self._created: dict[str, Any] = {}
+        self._created = context.own_temporaries
 
     def create(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
         """Create a temporary queue or topic."""

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import jpype
 
+from jmsclient import MessageFormatError
 from jmsclient.destination import parse_destination
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.context import AUTO, JvmContext
@@ -35,15 +36,26 @@ def java_program(endpoint):
         context.disconnect()
 
 
+def exposes_objects(stage, java):
+    """Return whether jmsclient can read the serialised bytes of an ObjectMessage, which some clients hide."""
+    java.send_objects(stage.source, [jpype.JString(TEXT)])
+    try:
+        return bool(stage.receive(stage.source, 1)[0].body)
+    except MessageFormatError:
+        return False
+
+
 class JavaProgram:
     def __init__(self, context):
         self._context, self._api = context, context.api
         self._session = context.create_session(AUTO)
 
-    def send_samples(self, queue, reply_to):
+    def send_samples(self, queue, reply_to, without=None):
         """Send each kind of message that the provider accepts, with the kind as its `uuid`. Return the kinds."""
         producer, sent = self._session.createProducer(self._destination(queue)), []
         for kind, create in self._samples().items():
+            if kind == without:
+                continue
             try:
                 message = create()
                 for name, value in PROPERTIES.items():
@@ -68,7 +80,7 @@ class JavaProgram:
     def send_objects(self, queue, objects):
         producer = self._session.createProducer(self._destination(queue))
         for value in objects:
-            producer.send(self._session.createObjectMessage(value))
+            producer.send(self._session.createObjectMessage(value), PERSISTENT, 4, 0)
         producer.close()
 
     def receive(self, queue, count):

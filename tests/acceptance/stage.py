@@ -152,5 +152,5 @@ class Stage:
         with redirect_stdout(output), redirect_stderr(output):
             code = main([*arguments, "--url", self.url])
         text = output.buffer.getvalue().decode()
-        assert code == 0, f"{' '.join(arguments)} failed: {text}"
+        assert code == 0, f"{' '.join(arguments)} failed: {''.join(text.splitlines()[-1:])}"
         return text

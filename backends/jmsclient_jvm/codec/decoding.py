@@ -62,6 +62,7 @@ class MessageDecoder:
         self._finds_segments = segment_properties is not None
         hidden = (*profile.internal_properties, *(segment_properties or ()))
         self.reader = reader_class(context.api.Message.class_, hidden, profile.short_waits_keep_order)
+        self.reader.readsBinaryId = profile.has_binary_ids
         self.reader.readsDestination = is_pattern(address, source)
         self._addresses: LRUCache[str, str] = LRUCache(maxsize=10_000)
         self._can_wait = profile.can_wait and context.settings.timed_receive

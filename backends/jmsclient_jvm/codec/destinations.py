@@ -24,7 +24,7 @@ _lock = threading.Lock()  # guards `_temporaries`
 def to_java(context: JvmContext, session: Any, destination: Destination, *, takes: bool = False) -> Any:
     """Return the Java destination. `takes` is True for a consumer that acknowledges every message on arrival."""
     with _lock:
-        temporary = _temporaries.get((context.vendor, destination.address))
+        temporary = context.own_temporaries.get(destination.address, _temporaries.get((context.vendor, destination.address)))
     if temporary is not None and context.profile.reuses_temporary(destination):
         return temporary
     if destination.jndi and context.naming is None:

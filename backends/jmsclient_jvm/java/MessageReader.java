@@ -51,6 +51,8 @@ public final class MessageReader {
     public Exception failure;
     /** Whether to report each message's JMSDestination, as text that serves only to tell destinations apart. */
     public boolean readsDestination;
+    /** Whether to ask for a binary correlation id if a message has no text id. */
+    public boolean readsBinaryId = true;
 
     private final Map<String, Method> methods = new HashMap<>();
     private final Class<?> text, bytes, map, stream, object, endOfStream;
@@ -203,12 +205,12 @@ public final class MessageReader {
     /** Encodes the correlation id as text, or as bytes if the client has no text for it. */
     private String correlationId() {
         Object id = optional("getJMSCorrelationID");
-        if (id != null || !methods.containsKey(BINARY_ID_GETTER)) return plain(id);
+        if (id != null || !readsBinaryId) return plain(id);
         try {
             byte[] data = (byte[]) call(BINARY_ID_GETTER);
             if (data != null && data.length > 0 && !Arrays.equals(data, UNSET_MQ_ID)) return values.property(data);
         } catch (Exception | AbstractMethodError unsupported) {
-            methods.remove(BINARY_ID_GETTER);  // JMS makes it optional, and an exception per message would be slow
+            readsBinaryId = false;  // JMS makes it optional, and an exception per message would be slow
         }
         return "null";
     }

@@ -12,6 +12,8 @@ from tempfile import TemporaryDirectory
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 
+import jpype
+
 from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import (
     ConfigurationError,
@@ -196,6 +198,10 @@ class ArtemisProfile(_ActiveMqProfile):
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
+
+    def is_deleted(self, session: Any, target: Any) -> bool:
+        concrete = jpype.JObject(session, session.getClass())  # undoes the cast to the JMS interface
+        return not concrete.getCoreSession().addressQuery(target.getSimpleAddress()).isExists()
 
 
 class OpenWireProfile(_ActiveMqProfile):

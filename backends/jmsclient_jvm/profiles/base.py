@@ -43,6 +43,8 @@ class Profile:
     """The default duration of one `receive` call in seconds. Closing a consumer may take this long."""
     can_wait: ClassVar[bool] = True
     """Whether `receive` may be called with a timeout. If not, a poll calls `receiveNoWait` and then sleeps."""
+    has_binary_ids = True
+    """Whether a message without a text correlation id may have a binary one."""
     short_waits_keep_order: ClassVar[bool] = False
     """Whether `receive` may be called with a timeout below the poll interval. If not, `receiveNoWait` replaces such calls.
 
@@ -233,6 +235,10 @@ class Profile:
 
     def set_synchronous(self, factory: Any, producer: Any, is_synchronous: bool) -> None:
         """Make each send of a producer wait for the broker, even in a transaction, or restore the factory's setting."""
+
+    def is_deleted(self, session: Any, target: Any) -> bool:
+        """Ask the broker whether a temporary destination has gone, if this client would find that out only at the commit."""
+        return False
 
     def is_send_refusal(self, exception: Any) -> bool:
         """Return whether an exception for the ExceptionListener concerns only a send, whose transaction then cannot commit."""

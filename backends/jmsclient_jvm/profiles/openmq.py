@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
+from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient_jvm.profiles.base import Profile
 
 _PREFETCH_PROPERTY = "imqConsumerFlowLimitPrefetch"
+_DELETED = re.compile(r"SEND_REPLY.*Unknown Destination:|\[C4076\].* temporary_destination://")
+"""Matches the errors for a deleted destination. C4076 names a permission, but an existing temporary destination needs none."""
 
 
 class OpenMqProfile(Profile):
@@ -14,6 +18,7 @@ class OpenMqProfile(Profile):
 
     packages = ("com.sun.messaging.",)
     null_text = ""  # OpenMQ delivers an empty text as null
+    has_binary_ids = False  # OpenMQ stores them as text, and logs a warning if it is asked for a missing one
     short_waits_keep_order = True
 
     def configure(self, factory: Any) -> None:
@@ -24,6 +29,9 @@ class OpenMqProfile(Profile):
     def enable_prefetch(self, factory: Any) -> None:
         if not factory.isReadOnly():
             factory.setProperty(_PREFETCH_PROPERTY, "true")
+
+    def error(self, exception: Any, text: str) -> JmsClientError | None:
+        return InvalidDestinationError(f"{text}; check the name, or create it on the broker") if _DELETED.search(text) else None
 
     def prefetches(self, factory: Any) -> bool:
         return str(factory.getProperty(_PREFETCH_PROPERTY)) != "false"

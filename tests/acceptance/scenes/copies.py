@@ -5,7 +5,7 @@ from jmsclient.transport.registry import parse_failover_urls, uses_java
 from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, wait_until
 
-OBJECT_AS_BYTES = "parked object: body was 'object', is 'serialised bytes'"
+OBJECT_AS_BYTES = {f"{route} object: body was 'object', is 'serialised bytes'" for route in ("saved", "parked")}
 """The one difference that docs/reference/jvm.md allows. JMS can create an ObjectMessage only from a deserialised object."""
 
 
@@ -53,8 +53,8 @@ def compare_copies(stage, send, receive):
             for name, value in fields.items()
             if value != originals[kind].get(name, value)  # a body of another kind has other fields
         ]
-    assert set(differences) <= {OBJECT_AS_BYTES}, "\n".join(differences)
-    return "a parked ObjectMessage is forwarded as a BytesMessage" if differences else None
+    assert set(differences) <= OBJECT_AS_BYTES, "\n".join(differences)
+    return "a parked or saved ObjectMessage is sent as a BytesMessage" if differences else None
 
 
 @scene
@@ -62,10 +62,12 @@ def java_messages_are_copied_whole(stage):
     urls = parse_failover_urls(stage.target.java_url or stage.url)
     if not uses_java(urls):
         raise NotApplicable("a Java client")
-    from tests.acceptance.java_program import java_program  # the other scenes run without JPype
+    from tests.acceptance.java_program import exposes_objects, java_program  # the other scenes run without JPype
 
     with java_program(urls.endpoints[0]) as java:
-        return compare_copies(stage, lambda: java.send_samples(stage.source, reply_to=stage.output), java.receive)
+        hidden = None if exposes_objects(stage, java) else "object"
+        note = compare_copies(stage, lambda: java.send_samples(stage.source, stage.output, without=hidden), java.receive)
+    return "except an ObjectMessage, whose bytes the client hides" if hidden else note
 
 
 @scene

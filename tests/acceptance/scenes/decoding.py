@@ -59,12 +59,14 @@ def object_message_is_read_as_data(stage):
         raise NotApplicable("the extra java-objects")
     from jpype import JClass  # the other scenes run without JPype
 
-    from tests.acceptance.java_program import java_program
+    from tests.acceptance.java_program import exposes_objects, java_program
 
     def book(order: dict):
         runs.append(order)
 
     with java_program(urls.endpoints[0]) as java:
+        if not exposes_objects(stage, java):
+            raise NotApplicable("a client that exposes an ObjectMessage's bytes")
         total = JClass("java.math.BigDecimal")("9.50")
         orders = [JClass("java.util.HashMap")({"orderNo": number, "total": total}) for number in ("1", "1", "", "2")]
         java.send_objects(stage.source, orders)

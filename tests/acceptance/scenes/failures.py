@@ -35,7 +35,9 @@ def failed_message_is_redelivered_on_request(stage):
     stage.send("flaky")
     with stage.worker(book, on_error="redeliver"):
         wait_for_runs(redelivered, 2)
-    expect("redelivered flags", redelivered, [False, True])
+    expect("number of runs", len(redelivered), 2)
+    if stage.connection.capabilities.delivery_count != "none":
+        expect("redelivered flags", redelivered, [False, True])
 
 
 @scene

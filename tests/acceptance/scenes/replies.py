@@ -29,8 +29,10 @@ def request_gets_its_reply_on_a_temporary_queue(stage):
 @scene
 def late_reply_does_not_hold_up_the_next_request(stage, **settings):
     """One requester leaves before its first reply. The other leaves after it, when the worker has a producer for its queue."""
+    runs = []
 
     def quote_late(article: str, delivery: Delivery):
+        runs.append(article)
         if article == "late second":
             regular.close()
         quote(article, delivery)
@@ -47,5 +49,7 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
         expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
     kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
     expect("other parked or dead-lettered requests", kept - {"late first", "late second"}, set())
+    # A transaction may fail once before the worker knows the reason. More runs would end at the broker's delivery limit.
+    expect("requests that ran repeatedly", {article for article in runs if runs.count(article) > 2} - kept, set())
     expect("lost connections", stage.events.count("link_lost"), 0)
     return "late requests are parked or dead-lettered, because jmsclient does not know the provider's error" if kept else None

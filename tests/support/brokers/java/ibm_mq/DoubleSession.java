@@ -43,6 +43,12 @@ public class DoubleSession {
         return message;
     }
 
+    public ObjectMessage createObjectMessage(java.io.Serializable value) throws JMSException {
+        ObjectMessage message = (ObjectMessage) MqCodec.create(new WMQObjectMessage());
+        message.setObject(value);
+        return message;
+    }
+
     public Topic createTopic(String name) throws JMSException {
         MQTopic topic = new MQTopic(name);
         IbmMqDouble.lastTopic = topic.getBaseTopicName();
