@@ -78,7 +78,7 @@ LONG_RUNS = (
     "jvm/test_providers.py::test_kills_and_restarts_*[openwire]",
     "jvm/test_providers.py::test_probe_*",
     "jvm/test_providers.py::test_worker_on_sqs_*",
-    "jvm/test_wildfly_and_qpid.py::*",
+    "jvm/test_qpid_jms.py::*",
     "jvm/vendors/test_vendors.py::*[ibm-javax]",
     "scenarios/interop/*",
     "scenarios/semantics/test_broker_semantics.py::*",

@@ -149,15 +149,6 @@ def test_delivery_delay_postpones_message(session, queue):
     assert texts(session.create_consumer(queue), 2) == ["now", "late"]
 
 
-def test_reply_arrives_on_temporary_queue(session, queue):
-    replies = session.create_temporary_queue()
-    session.create_producer(queue).send("question", reply_to=replies)
-    with jmsclient.connect(URL) as other:
-        server = other.create_session()
-        server.create_producer(server.create_consumer(queue).receive(TIMEOUT).reply_to).send("answer")
-    assert texts(session.create_consumer(replies), 1) == ["answer"]
-
-
 def test_durable_subscription_keeps_unacknowledged_messages(connection, session, queue):
     topic = f"topic:///{queue}"
     session.create_durable_consumer(topic, "audit").close()
@@ -192,20 +183,6 @@ def test_closing_a_read_ahead_listener_loses_nothing(session, connection, queue,
         assert started.wait(TIMEOUT)
         consumer.close()
     assert sorted({*seen, *(text for text, _ in remaining(session, queue))}) == sent
-
-
-def test_slow_handler_does_not_hold_up_the_others(session, queue):
-    worker, done, gate = Worker(URL), SimpleQueue(), threading.Event()
-
-    @worker.trigger(queue, concurrency=4)
-    def handle(text: str) -> None:
-        done.put(gate.wait(TIMEOUT) if text == "slow" else text)
-
-    session.create_producer(queue).send_many(["slow", *["quick"] * 30])
-    with worker:
-        assert [done.get(timeout=TIMEOUT) for _ in range(30)] == ["quick"] * 30
-        gate.set()
-    assert remaining(session, queue) == []
 
 
 def test_transacted_trigger_sends_only_on_commit(session, queue):

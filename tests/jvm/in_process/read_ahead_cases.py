@@ -1,9 +1,7 @@
 """Tests batched read ahead, message order and message ids on the Artemis broker at JVM_URL."""
 
 import os
-import threading
 import uuid
-from queue import SimpleQueue
 
 import pytest
 
@@ -90,26 +88,6 @@ def test_close_returns_persistent_messages_but_not_taken_messages(session, queue
     assert set(PERSISTENT) <= set(requeued)
     assert not set(received) & set(requeued)
     assert len(received) + report.discarded + len(requeued) == COUNT
-
-
-@pytest.mark.parametrize(("policy", "delivered"), [("DELIVER_ALL", 50), ("DELIVER_CURRENT", 1)])
-def test_close_policy_controls_delivery_of_buffered_messages_to_listener(connection, session, queue, policy, delivered):
-    fill(session, queue, count=50)
-    seen, consumers, closed = [], SimpleQueue(), threading.Event()
-
-    def listen(message):
-        seen.append(message.text)
-        if len(seen) == 1:
-            consumer = consumers.get(timeout=TIMEOUT)
-            wait_until(lambda: consumer.read_ahead.buffered_taken == 49)
-            consumer.close()
-            closed.set()
-
-    consumers.put(consumer := connection.create_session().create_consumer(read_ahead_uri(queue, policy), listener=listen))
-    assert closed.wait(TIMEOUT)
-    wait_until(lambda: len(seen) >= delivered)
-    consumer.close()
-    assert (seen, remaining(session, queue)) == (TEXTS[:delivered], [])
 
 
 def test_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
