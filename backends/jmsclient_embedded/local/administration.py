@@ -406,7 +406,7 @@ def _topic_statistics(topic: TopicRoute) -> DestinationStatistics:
     sums: dict[str, int] = {
         field.name: sum(getattr(statistics, field.name) for statistics in subscription_statistics)
         for field in fields(DestinationStatistics)
-        if field.name not in ("pending_by_kind", "production_paused", "insertion_paused", "consumption_paused")
+        if field.name not in ("messages_at_least", "pending_by_kind", "production_paused", "insertion_paused", "consumption_paused")
     }
     pending_sums = {
         field.name: sum(getattr(statistics.pending_by_kind, field.name) for statistics in subscription_statistics)
