@@ -1,8 +1,8 @@
 """A worker on Artemis's Java client, against Spring's DefaultMessageListenerContainer on the same client.
 
-Each run starts a new worker with 16 handlers on a queue full of persistent 300-byte JSON orders. A proxy delays the broker's
-responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it received.
-Run as a program, this file is our worker. Needs Linux.
+Each run starts a new worker with 16 handlers on a queue full of persistent JSON orders, usually of 300 bytes. A proxy delays the
+broker's responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it
+received. Run as a program, this file is our worker. Needs Linux.
 """
 
 from __future__ import annotations
@@ -32,8 +32,17 @@ from tests.support.brokers.launching import NotAvailable, compiled
 
 JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
 CONCURRENCY, WARM_UP, WINDOW = 16, 5.0, 2.0
-TARGETS = {(5, "wait"): 1.1, (5, "send"): 0.8, (1, "wait"): 0.9, (1, "send"): 0.7}
-"""The ratio to reach, by the delay in milliseconds and the handler."""
+_PLAIN_TARGETS = {(5, "wait"): 1.1, (5, "send"): 0.8, (1, "wait"): 0.9, (1, "send"): 0.7}
+TARGETS = {
+    "plain": _PLAIN_TARGETS,
+    "async": _PLAIN_TARGETS,
+    "transacted": {(5, "wait"): 0.8, (5, "send"): 0.75, (1, "wait"): 0.75, (1, "send"): 0.4},
+    "200 groups,": {(5, "wait"): 1.1, (1, "wait"): 0.85},
+    "30 kB orders,": {(1, "wait"): 0.85},
+    "16 sessions,": {(5, "wait"): None, (5, "send"): None},
+}
+"""The ratio to reach for each kind of trigger, by the delay in milliseconds and the handler."""
+SETTINGS = {"transacted": {"transacted": True}, "200 groups,": {"order_by": True}, "16 sessions,": {"prefetch": CONCURRENCY}}
 _resources = ExitStack()
 atexit.register(_resources.close)
 
@@ -82,21 +91,30 @@ def discard(connection: jmsclient.Connection, queue: str) -> None:
         connection.administration.drain(queue)
 
 
-def rate(kind: str, milliseconds: int, handler: str, size: Size) -> float:
+def orders(kind: str, size: Size) -> list[jmsclient.Message]:
+    is_large, messages = kind == "30 kB orders,", []
+    for number in range(max(2000, size.messages // (5 if is_large else 2))):
+        body = order(number) | ({"note": "x" * 29_750} if is_large else {})
+        group = {"JMSXGroupID": f"customer-{number % 200}"} if kind == "200 groups," else {}
+        messages.append(jmsclient.Message(json.dumps(body), properties={"uuid": str(number), **group}))
+    return messages
+
+
+def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
     """Measure one new worker after a warm-up, and stop before its queue runs empty."""
-    port, queue, count = delayed_port(milliseconds), new_queue(), max(2000, size.messages // 2)
+    port, queue, texts = delayed_port(milliseconds), new_queue(), orders(kind, size)
+    count = len(texts)
     flushed()
     with open_history(f"redis://127.0.0.1:{redis_port()}") as history:
         history.trust()
     with ExitStack() as stack:
         connection = stack.enter_context(jmsclient.connect(broker().url))
-        texts = (jmsclient.Message(json.dumps(order(number)), properties={"uuid": str(number)}) for number in range(count))
         for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
             stack.callback(discard, connection, name)
         connection.create_session().create_producer(queue).send_many(texts)
         tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
         tally.write_bytes(bytes(count))
-        worker = start_worker(stack, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
+        worker = start_worker(stack, contender, port, queue, handler, tally, stack.enter_context(log.open("wb")))
 
         def handled() -> int:
             return tally.read_bytes().count(1)
@@ -107,20 +125,20 @@ def rate(kind: str, milliseconds: int, handler: str, size: Size) -> float:
         wait(lambda: handled() > 0.95 * count, WINDOW)
         done, seconds = handled() - before, time.monotonic() - started
         if not done:
-            raise BenchmarkSkipped(f"{kind} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
+            raise BenchmarkSkipped(f"{contender} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
         return done / seconds
 
 
 RATIOS = tuple(
     Ratio(
         name=f"Artemis {delay} ms away, Java client: {kind} handlers {'wait 5 ms' if handler == 'wait' else 'send'}, to Spring JMS",
-        ours=partial(rate, kind, delay, handler),
-        theirs=partial(rate, "spring", delay, handler),
+        ours=partial(rate, kind, kind, delay, handler),
+        theirs=partial(rate, "spring", kind, delay, handler),
         target=target,
         pairs=3,
     )
-    for (delay, handler), target in TARGETS.items()
-    for kind in ("plain", "async")
+    for kind, targets in TARGETS.items()
+    for (delay, handler), target in targets.items()
 )
 
 
@@ -143,7 +161,7 @@ def work(kind: str, jars: str, port: str, redis: str, queue: str, handler: str, 
             await asyncio.sleep(0.005)
         finish(order, delivery)
 
-    worker.trigger(queue, concurrency=int(concurrency))(book_async if kind == "async" else book)
+    worker.trigger(queue, concurrency=int(concurrency), **SETTINGS.get(kind, {}))(book_async if kind == "async" else book)
     worker.run()
 
 
