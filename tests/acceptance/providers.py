@@ -24,7 +24,21 @@ PROVIDERS = ("embedded", *SERVERS, *STAND_INS)
 IN_EVERY_CI_RUN = ("embedded", "core", "openwire")
 
 _RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
+_SPECIAL_QUEUES = {
+    ArtemisCore.name: {
+        "an exclusive queue": "q.exclusive",
+        "a queue that admits one consumer": "q.limited",
+        "a queue that is purged without consumers": "q.purged",
+    },
+    ClassicOpenWire.name: {"an exclusive queue": "q.exclusive?vendor.consumer.exclusive=true"},
+}
 EXCEPTIONS = {
+    # Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.
+    "needs message groups in a Java client": set(PROVIDERS) - {ArtemisCore.name, ClassicOpenWire.name, WildFly.name},
+    **{  # the other clients cannot tell such a queue from a plain one, or their brokers have none
+        f"needs {kind}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
+        for kind in _SPECIAL_QUEUES[ArtemisCore.name]
+    },
     "needs a TCP connection": ("embedded", *STAND_INS),  # these run inside the process
     "needs a broker that other processes can reach": STAND_INS,
     "needs TOPIC": STAND_INS,  # they imitate only queues
@@ -73,6 +87,7 @@ def _server_target(server):
         topic=topic,
         java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
         forbidden_queue=_FORBIDDEN if isinstance(server, Artemis) else None,
+        special_queues=_SPECIAL_QUEUES.get(server.name, {}),
         environment=_QUICK_START,
     )
 

@@ -22,6 +22,8 @@ class Target:
     """How a Java program reaches the same queues, if `url` does not use a Java client."""
     forbidden_queue: str | None = None
     """A queue that refuses every send. Without one, the scenes send to a deleted temporary queue."""
+    special_queues: dict[str, str] = field(default_factory=dict)
+    """Queues with settings that only an administrator can choose, by their descriptions in `scenes/groups.py`."""
     environment: dict[str, str] = field(default_factory=dict)
     subscription: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(4)}")
 

@@ -54,6 +54,9 @@ _BROKER = """\
     <max-size-bytes>20000</max-size-bytes><address-full-policy>BLOCK</address-full-policy>
     <max-size-bytes-reject-threshold>-1</max-size-bytes-reject-threshold>
    </address-setting>
+   <address-setting match="q.exclusive"><default-exclusive-queue>true</default-exclusive-queue></address-setting>
+   <address-setting match="q.limited"><default-max-consumers>1</default-max-consumers></address-setting>
+   <address-setting match="q.purged"><default-purge-on-no-consumers>true</default-purge-on-no-consumers></address-setting>
    <address-setting match="absent.#">
     <auto-create-queues>false</auto-create-queues><auto-create-addresses>false</auto-create-addresses>
    </address-setting>
