@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import groupby
@@ -32,7 +32,7 @@ from jmsclient.transport.contract import Receipt, Sender
 from jmsclient.transport.replies import TemporaryQueueGoneError, note_temporary
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.codec.encoding import encode_message
-from jmsclient_jvm.codec.writer import MessageWriter, time_to_live
+from jmsclient_jvm.codec.writer import MessageWriter, SentHeaders, time_to_live
 from jmsclient_jvm.errors import SendRefusedAtCommitError
 from jmsclient_jvm.slot import Slot
 
@@ -77,7 +77,7 @@ class JvmSender(Sender):
         self._session: Any = None
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
-        self._writer = MessageWriter(slot.context) if self._commits_each_call else None
+        self._writer = MessageWriter(slot.context)
         self._closed = False
         with self._noticing_deletion():
             self._ensure_producer()
@@ -158,7 +158,6 @@ class JvmSender(Sender):
     def _send_uncommitted(self, messages: Sequence[PlainContent]) -> Iterator[Receipt]:
         """Send each run of ordinary messages in few Java calls, and the other messages singly."""
         writer = self._writer
-        assert writer is not None
         for is_ordinary, group in groupby(messages, writer.can_send):
             run = list(group)
             while run and (self._delay or not is_ordinary):  # a single send also resets the producer's delay
@@ -166,22 +165,31 @@ class JvmSender(Sender):
                 yield self._send(content, self._encode(content))
             for start in range(0, len(run), MAX_MESSAGES_PER_CALL):
                 part = run[start : start + MAX_MESSAGES_PER_CALL]
-                for content, sent in zip(part, writer.send(self._slot.session, self._producer, part), strict=True):
-                    content.message_id = sent.message_id or content.message_id or ""
-                    content.timestamp = sent.timestamp / 1000 or None
-                    if content.expiration or self._may_override_headers:
-                        content.expiration = sent.expiration / 1000 or None
-                    if self._may_override_headers:
-                        content.priority = sent.priority
-                    yield Receipt(content.message_id)
+                yield from map(self._apply_headers, part, writer.prepare(self._slot.session, self._producer, part)())
+
+    def _apply_headers(self, content: PlainContent, sent: SentHeaders) -> Receipt:
+        content.message_id = sent.message_id or content.message_id or ""
+        content.timestamp = sent.timestamp / 1000 or None
+        if content.expiration or self._may_override_headers:
+            content.expiration = sent.expiration / 1000 or None
+        if self._may_override_headers:
+            content.priority = sent.priority
+        return Receipt(content.message_id)
 
     def _send_each(self, progress: _SendProgress) -> None:
         self._ensure_producer()
         for count, content in enumerate(progress.messages, 1):
-            message = self._encode(content)
+            send = self._prepare(content)
             progress.mark_attempted(count)
             self._slot.work.has_sends = True
-            progress.receipts.append(self._send(content, message))
+            progress.receipts.append(send())
+
+    def _prepare(self, content: PlainContent) -> Callable[[], Receipt]:
+        """Encode a message, and return the function that sends it. An ordinary message takes one Java call."""
+        if self._delay or not self._writer.can_send(content):
+            return partial(self._send, content, self._encode(content))
+        send = self._writer.prepare(self._slot.session, self._producer, [content])
+        return lambda: self._apply_headers(content, *send())
 
     def _encode(self, content: PlainContent) -> Any:
         return encode_message(self._context, self._slot.session, content)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -45,7 +45,7 @@ class MessageWriter:
         self._is_usable = not profile.max_properties and type(profile).prepare_send is Profile.prepare_send
 
     def can_send(self, content: PlainContent) -> bool:
-        """Return whether `send` can take this message."""
+        """Return whether `prepare` can take this message."""
         if not self._is_usable or content.delivery_time or content.kind not in (MessageKind.TEXT, MessageKind.BYTES):
             return False
         if (content.wire and content.wire.java_values) or (content.correlation_id and BINARY_ID.fullmatch(content.correlation_id)):
@@ -54,8 +54,11 @@ class MessageWriter:
         has_plain_names = all(name.isascii() and not name.startswith(own_properties) for name in content.properties())
         return has_plain_names and not isinstance(content.body(), OpaqueBody)
 
-    def send(self, session: Any, producer: Any, messages: Sequence[PlainContent]) -> list[SentHeaders]:
-        """Send the messages in order. After an exception, any number of them may be in the session's transaction."""
+    def prepare(self, session: Any, producer: Any, messages: Sequence[PlainContent]) -> Callable[[], list[SentHeaders]]:
+        """Encode the messages, and return a function that sends them in order.
+
+        If that function raises, any number of them may be in the session's transaction.
+        """
         context, now = self._context, self._context.clock.wall()
         fields: list[object] = []
         numbers: list[int] = []
@@ -70,4 +73,4 @@ class MessageWriter:
             for name, value in properties.items():
                 fields += name, _escape_name(name), property_value(name, value)
             numbers += len(properties), 2 if content.persistent else 1, content.priority, time_to_live(content, now)
-        return [SentHeaders(*headers) for headers in json.loads(str(self._java.send(session, producer, fields, numbers)))]
+        return lambda: [SentHeaders(*headers) for headers in json.loads(str(self._java.send(session, producer, fields, numbers)))]
