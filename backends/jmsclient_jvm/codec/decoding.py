@@ -129,7 +129,7 @@ class MessageDecoder:
             count, has_reply_to, properties, kind, body, error, _,
         ) = fields  # fmt: skip
         if body is None and kind == "text":
-            body = self._context.profile.null_text
+            body = raw.decode() if raw else self._context.profile.null_text
         content_class = PlainContent
         unusual_properties: dict[str, Any] = {}
         unusual_values: dict[str, Any] = {}

@@ -223,7 +223,7 @@ public final class MessageReader {
     }
 
     private String body() throws Exception {
-        if (text.isInstance(message)) return "\"text\"," + plain(call("getText"));
+        if (text.isInstance(message)) return "\"text\"," + text((String) call("getText"));
         if (map.isInstance(message)) return "\"map\"," + entries("getMapNames", "getObject", false);
         if (stream.isInstance(message)) return "\"stream\"," + elements();
         if (bytes.isInstance(message)) {
@@ -238,6 +238,16 @@ public final class MessageReader {
             return "\"object\",null";
         }
         return "\"message\",null";
+    }
+
+    /** Passes a text as the raw body, which needs no escaping. UTF-8 cannot hold a lone surrogate, so such a text stays JSON. */
+    private String text(String body) {
+        if (body == null || body.isEmpty()) return plain(body);
+        for (int index = 0; index < body.length(); index++) {
+            if (Character.isSurrogate(body.charAt(index)) && Character.isBmpCodePoint(body.codePointAt(index++))) return plain(body);
+        }
+        raw = body.getBytes(StandardCharsets.UTF_8);
+        return "null";
     }
 
     private String entries(String lister, String getter, boolean areProperties) throws Exception {
