@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import logging
+from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, Final
 
 from javaobj.constants import TypeCode
@@ -50,9 +52,7 @@ def java_object(message: Message) -> Any:
     except RecursionError:
         raise MessageLimitError(TOO_DEEP) from None
     except UnicodeError:
-        raise unreadable(
-            "java.lang.String", "is damaged, or has a character from U+D000 to U+DFFF that javaobj cannot read"
-        ) from None
+        raise unreadable("java.lang.String", "is damaged, or has half a surrogate pair") from None
     except Exception:  # noqa: BLE001  # javaobj has no error class, and fails in many ways on a damaged stream
         if transformer.custom_class is not None:
             raise unreadable(transformer.custom_class, "writes its own format") from None
@@ -72,7 +72,17 @@ class _LimitedStream(io.BytesIO):
         self._budget.spend(1)
         if len(data := super().read(size)) != size:
             raise EOFError
-        return data
+        return _HangulBytes(data) if 0xED in data else data
+
+
+class _HangulBytes(bytes):
+    """Lets javaobj read U+D000 to U+D7FF, whose first byte 0xED it mistakes for the start of a surrogate pair.
+
+    javaobj iterates only over the bytes of text, and masks each of them. A ninth bit therefore changes only that one comparison.
+    """
+
+    def __iter__(self) -> Iterator[int]:
+        return (0x1ED if byte == 0xED and following < 0xA0 else byte for byte, following in pairwise(self + b"\0"))
 
 
 class _Transformer(ObjectTransformer):
@@ -94,4 +104,4 @@ class _Transformer(ObjectTransformer):
 
     def load_array(self, reader: Any, type_code: int, size: int) -> list[bytes] | None:
         """Read a byte array in one piece."""
-        return [reader.file_descriptor.read(size)] if type_code == TypeCode.TYPE_BYTE else None
+        return [bytes(reader.file_descriptor.read(size))] if type_code == TypeCode.TYPE_BYTE else None

@@ -70,7 +70,8 @@ public class JavaObjects {
         write("duration", Duration.ZERO);
         write("far", LocalDate.MAX);
         write("class", String.class);
-        write("hangul", "\ud55c");
+        write("hangul", List.of("\ud55c\ud83d\ude00\ud000\ud7ff", '\ud55c', 0xed959c, new byte[] {-19, -107, -100}));
+        write("surrogate", "\ud83d\ud55c");
         write("exponent", new BigDecimal("1E+999999999"));
         write("bean_key", Map.of(new Document(), 1));
         write("equal_keys", new HashMap<>(Map.of(1, "a", 1L, "b")));
