@@ -55,6 +55,7 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
         (None, "redelivered", "in-doubt list --trigger orders"),
         ("a\nb $HOME", "abandoned", r"in-doubt show 'a\nb $HOME' --trigger orders"),
         ("7", "abandoned", "outgoing messages may be unsent"),
+        ("7", "history_lost", "run `jmsclient history trust "),
         ("7", "send_in_doubt", "`decide --send-again`"),
     ],
 )

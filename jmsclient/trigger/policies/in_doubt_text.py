@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.history.suggestions import entry_command
+from jmsclient.history.suggestions import entry_command, trust_command
 
 _CAUSES = {
     "abandoned": "its worker stopped mid-handler, so it may be partly processed",
     "redelivered": "it was delivered before and may have been processed",
-    "history_lost": "it was delivered before, and the history may have lost its entry",
+    "history_lost": "it may have been delivered before, and the history is new or may have lost its entry",
     "history_unavailable": "the history is unavailable",
     "resolver": "the resolver could not decide",
     "resolver_failed": "the resolver failed",
@@ -59,4 +59,5 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         f"Run {entry_command(f'in-doubt {verb}', history, trigger, parked_id)}, then replace `{verb}` with "
         f"{resend_hint}`{decide} --new` to run it, or `{decide} --duplicate` if it was done."
         + (" Its outgoing messages may be unsent." if reason in MAY_HAVE_UNSENT_MESSAGES else "")
+        + (f" If the history lost nothing, run {trust_command(history.display_url)}." if reason == "history_lost" else "")
     )
