@@ -73,7 +73,10 @@ class Slot:
         """Consume every message that the session has received."""
         work, self.work = self.work, UnitOfWork()
         if self.is_transacted and self._session is not None:
-            self._session.commit()
+            if work.has_sends or not self.is_for_receiving:
+                self.context.profile.commit_sends(self._session)
+            else:
+                self._session.commit()
         elif work.last_message is not None:
             work.last_message.acknowledge()
 

@@ -53,7 +53,9 @@ def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]
                 for copy in copies if connection.capabilities.assigns_message_ids else ():
                     keep_identity(copy)
                     if copy.kind is MessageKind.OBJECT:
-                        warn_once("a Java client sends each saved ObjectMessage as a BytesMessage with the serialised object")
+                        warn_once(
+                            "except on ActiveMQ Classic and Artemis, a Java client sends a saved ObjectMessage as a BytesMessage"
+                        )
                 core.background.call_shielded(partial(senders.send, target, copies))
                 return [str(copy.message_id) for copy in copies]
 

@@ -27,6 +27,8 @@ class AddressFormat:
 
     queue_prefix: str = ""
     topic_prefix: str = ""
+    temporary_prefixes: tuple[str, ...] = ()
+    """The prefixes of names that are complete addresses already."""
     existing_prefix: str = ""
     """The prefix that addresses an existing queue without declaring it, for queue types that `queue_prefix` cannot declare."""
     percent_encoded: bool = False
@@ -58,7 +60,7 @@ class AddressFormat:
         if route := self.exchange(destination):
             return self.exchange_address(*route)
         prefix = self.topic_prefix if isinstance(destination, Topic) else self.queue_prefix
-        if destination.name.startswith(prefix):
+        if destination.name.startswith(prefix) or destination.name.startswith(self.temporary_prefixes):
             return destination.name
         return prefix + (quote(destination.name, safe="") if self.percent_encoded else destination.name)
 

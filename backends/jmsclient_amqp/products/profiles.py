@@ -192,7 +192,7 @@ CLASSIC: Final = ProductProfile(
     ),
     dead_letters="ActiveMQ.DLQ",
     dead_letters_non_persistent=False,
-    address_format=AddressFormat(topic_prefix="topic://"),
+    address_format=AddressFormat(topic_prefix="topic://", temporary_prefixes=("temp-topic://",)),
     counts=False,
     delays_if_offered=True,
     keeps_returned=True,

@@ -16,6 +16,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Int
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.typed_bodies import JAVA_STREAM_HEADER
 from jmsclient_jvm.codec.content import (
     BINARY_ID,
     CONTENT_ENCODING,
@@ -45,7 +46,7 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
         message.clearProperties()
     elif isinstance(body, OpaqueBody) and not body:
         raise MessageFormatError(f"message {content.message_id} is unreadable, so it can be sent only to its own provider")
-    else:
+    elif content.kind is not MessageKind.OBJECT or (message := _object_message(context.profile, session, body)) is None:
         message = _create_message(session, content.kind, body, originals.get("body", {}))
         if content.kind is MessageKind.OBJECT:
             content_type = SERIALIZED_OBJECT
@@ -89,6 +90,11 @@ def encode_selector(session: Any, selector: str | None) -> str | None:
     except jpype.JException:
         return _LITERAL_OR_OWN_NAME.sub(lambda match: escape_name(match[1]) if match[1] else match[0], selector)
     return selector
+
+
+def _object_message(profile: Profile, session: Any, body: Any) -> Any:
+    """Return an ObjectMessage, or None if the body is not a Java object or the client cannot take its bytes."""
+    return profile.object_message(session, bytes(body)) if body and body.startswith(JAVA_STREAM_HEADER) else None
 
 
 def _create_message(session: Any, kind: MessageKind, body: Any, originals: dict[str, Any]) -> Any:

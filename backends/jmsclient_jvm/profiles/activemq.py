@@ -6,6 +6,7 @@ import logging
 import math
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -35,8 +36,9 @@ from jmsclient_jvm.tls.warnings import is_first_warning
 DEFAULT_PORT = 61616
 _HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|channel has already failed|AMQ219013")
 """Matches the errors for a server that accepted the connection, but did not speak the protocol."""
+_ROLLBACK_ONLY = "Transaction marked rollback only"
 _CLASSIC_REFUSALS: dict[str, type[JmsClientError]] = {
-    "Transaction marked rollback only": SendRefusedAtCommitError,
+    _ROLLBACK_ONLY: SendRefusedAtCommitError,
     "DestinationDoesNotExistException": InvalidDestinationError,
     "ResourceAllocationException": ResourceAllocationError,
     "is not authorized to write": ConfigurationError,
@@ -185,6 +187,12 @@ class ArtemisProfile(_ActiveMqProfile):
         is_deleted_with_messages = queue.isAutoDelete() and queue.getAutoDeleteMessageCount()
         return QueueTraits(limit if limit > 0 else math.inf, bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages))
 
+    def object_message(self, session: Any, serialized: bytes) -> Any:
+        message = session.createObjectMessage()
+        message.getCoreMessage().getBodyBuffer().writeBytes(len(serialized).to_bytes(4) + serialized)
+        message.doBeforeReceive()  # adopts the buffer's bytes without deserializing them
+        return message
+
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
         """Return the id that the sender gave to an AMQP message, or None.
 
@@ -245,6 +253,24 @@ class OpenWireProfile(_ActiveMqProfile):
     def reconnection_advice(self, factory: Any) -> str | None:
         has_failover = str(factory.getBrokerURL()).startswith(("failover:", "discovery:"))
         return "list the hosts as openwire://one,two instead of using failover:" if has_failover else None
+
+    def object_message(self, session: Any, serialized: bytes) -> Any:
+        message = session.createObjectMessage()
+        message.setContent(jpype.JClass("org.apache.activemq.util.ByteSequence")(serialized))
+        return message
+
+    def commit_sends(self, session: Any) -> None:
+        """Roll a refused transaction back by its id. The client forgets it, but the broker would keep its messages locked."""
+        concrete = jpype.JObject(session, "org.apache.activemq.ActiveMQSession")
+        transaction = concrete.getTransactionContext().getTransactionId()
+        try:
+            session.commit()
+        except jpype.JException as error:
+            if _ROLLBACK_ONLY in describe(error):
+                command = jpype.JClass("org.apache.activemq.command.TransactionInfo")
+                with suppress(jpype.JException):  # the transaction or its connection has already ended
+                    concrete.syncSendPacket(command(transaction.getConnectionId(), transaction, command.ROLLBACK))
+            raise
 
     def set_synchronous(self, factory: Any, producer: Any, is_synchronous: bool) -> None:
         """Set a send timeout, which is this client's only way to make a single producer synchronous."""

@@ -233,6 +233,14 @@ class Profile:
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:
         """Adjust the producer or the Java message before each send."""
 
+    def object_message(self, session: Any, serialized: bytes) -> Any:
+        """Return an ObjectMessage with this body, or None if the client can build one only from a deserialized object."""
+        return None
+
+    def commit_sends(self, session: Any) -> None:
+        """Commit a transaction that may contain sends."""
+        session.commit()
+
     def set_synchronous(self, factory: Any, producer: Any, is_synchronous: bool) -> None:
         """Make each send of a producer wait for the broker, even in a transaction, or restore the factory's setting."""
 

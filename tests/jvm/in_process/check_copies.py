@@ -162,6 +162,13 @@ def test_unknown_type_makes_a_body_unreadable_and_is_reported_in_a_property(cont
     assert "property 'odd' has no Python equivalent" in caplog.text
 
 
+@only_if(IS_ARTEMIS or IS_CLASSIC)
+@pytest.mark.parametrize("length", [3, 300_000])
+def test_stored_object_is_sent_as_an_object_message(java, queue, length):
+    _, results = copies(java, queue, java.createObjectMessage(jpype.JString("x" * length)))
+    assert [copy.getObject() for copy in results] == ["x" * length] * 3
+
+
 @only_if(IS_CLASSIC)
 def test_compressed_object_is_inflated_up_to_a_limit(context, java, queue):
     client = jpype.JObject(java, JClass(java.getClass())).getConnection()
@@ -170,7 +177,7 @@ def test_compressed_object_is_inflated_up_to_a_limit(context, java, queue):
     client.setUseCompression(False)
     message, results = copies(java, queue, sent)
     assert message.body.startswith(b"\xac\xed\x00\x05t\x00\x03tea")
-    assert [copy.getObject() for copy in results if hasattr(copy, "getObject")] == ["tea"] * 2
+    assert [copy.getObject() for copy in results] == ["tea"] * 3
     with pytest.raises(MessageFormatError, match="compressed ObjectMessage expands"):
         MessageDecoder(context, "queue:///a").read(huge)[0].body()
 

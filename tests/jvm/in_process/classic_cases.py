@@ -35,6 +35,7 @@ def broker():
     broker.setUseJmx(False)
     broker.getSystemUsage().setSendFailIfNoSpace(True)
     broker.addConnector("tcp://127.0.0.1:0")
+    broker.addConnector("amqp://127.0.0.1:0?transport.transformer=jms")
     broker.start()
     yield broker
     broker.stop()
@@ -101,6 +102,40 @@ def test_full_queue_fails_only_its_own_send(broker, url, name, caplog, transacte
         connection.send(f"{name}.other", "accepted")
         assert len(list(session.create_browser(name))) == 1
     assert "reconnecting" not in caplog.text
+
+
+def test_message_whose_commit_was_refused_is_redelivered_in_order(broker, url, name):
+    queue_on(broker, f"{name}.full").getMemoryUsage().setLimit(1)
+    worker, calls = Worker(url, history="memory:"), []
+
+    @worker.trigger(name, transacted=True)
+    def book(order: str, delivery: Delivery):
+        calls.append(order)
+        delivery.send(f"{name}.full" if len(calls) == 1 else f"{name}.out", order)
+
+    with connect(url) as connection:
+        connection.send(f"{name}.full", "fills the queue", persistent=False)
+        connection.send(name, "first")
+        connection.send(name, "second")
+    with worker:
+        wait_until(lambda: "second" in calls)
+    assert calls == ["first", "first", "second"]
+
+
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+def test_reply_over_amqp_reaches_a_java_requester(broker, url, name, kind):
+    worker = Worker(f"amqp://127.0.0.1:{broker.getTransportConnectors()[1].getConnectUri().getPort()}")
+
+    @worker.trigger(name)
+    def quote(article: str, delivery: Delivery):
+        delivery.reply("450")
+
+    with connect(url) as connection, worker:
+        session = connection.create_session()
+        answers = getattr(session, f"create_temporary_{kind}")()
+        consumer = session.create_consumer(answers)
+        connection.send(name, "tea", reply_to=answers)
+        assert consumer.receive(TIMEOUT).text == "450"
 
 
 def test_durable_subscriber_does_not_prefetch(broker, url, name):
