@@ -49,7 +49,7 @@ EXCEPTIONS = {
     "needs temporary queues": (RabbitMQ.name,),  # version 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
     # JMS can create an ObjectMessage only from a deserialised object, and jmsclient lets Java deserialise nothing.
-    "a parked or saved ObjectMessage is sent as a BytesMessage": ("core", "openwire", "openmq", "wildfly", *STAND_INS),
+    "a parked or saved ObjectMessage is sent as a BytesMessage": ("openmq", "wildfly", *STAND_INS),
     # Qpid JMS has no public call that returns those bytes.
     "needs a client that exposes an ObjectMessage's bytes": ("qpid_jms",),
     "except an ObjectMessage, whose bytes the client hides": ("qpid_jms",),
