@@ -16,6 +16,8 @@ from tests.support.waiting import TIMEOUT
 
 TEXT = "Grüße, 世界 \N{TEACUP WITHOUT HANDLE}"
 PERSISTENT = 2
+STREAM_RESET = b"\x79"
+"""The marker with which some clients end a serialised object."""
 PROPERTIES = {
     "Boolean": True, "Byte": -7, "Short": 300, "Int": 70_000, "Long": 5, "Float": 0.1, "Double": 1e300, "String": TEXT,
 }  # fmt: skip
@@ -157,7 +159,8 @@ class JavaProgram:
         if isinstance(message, api.BytesMessage):
             data = jpype.JByte[message.getBodyLength()]
             message.readBytes(data)
-            return {"body": "serialised bytes" if bytes(data) == _serialised(TEXT) else "bytes", "bytes": bytes(data)}
+            is_object = bytes(data).removesuffix(STREAM_RESET) == _serialised(TEXT)
+            return {"body": "serialised bytes" if is_object else "bytes", "bytes": bytes(data)}
         if isinstance(message, api.MapMessage):
             names = sorted(map(str, message.getMapNames()))
             return {"body": "map", "names": names, **{name: _typed(message.getObject(name)) for name in names}}

@@ -8,7 +8,7 @@ import traceback
 from contextlib import suppress
 from multiprocessing.connection import Connection
 
-from jmsclient import AcknowledgeMode, JmsClientError, events
+from jmsclient import AcknowledgeMode, InvalidDestinationError, JmsClientError, events
 from tests.acceptance.catalogue import all_scenes
 from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, Result
 from tests.acceptance.stage import NotApplicable, Stage, expect
@@ -52,12 +52,11 @@ def play(stage, name):
 
 
 def unsubscribe(stage):
-    try:
-        stage.unsubscribe()
-    except AssertionError as failure:
-        if "InvalidDestinationError" not in str(failure):  # the scene may have failed before it subscribed
-            raise
-        stage.subscription_marker.unlink()
+    """Delete the subscriptions that failed scenes have left."""
+    for record in stage.folder.parent.glob("*/subscription"):
+        with suppress(InvalidDestinationError):  # the scene may have failed before it subscribed
+            Stage(stage.target, record.parent).unsubscribe()
+        record.unlink(missing_ok=True)
 
 
 def purge(stage):

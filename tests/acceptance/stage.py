@@ -10,7 +10,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from functools import cached_property
 
 from jmsclient import ConnectionLostError, JmsClientError, Worker, connect
-from jmsclient.cli.main import main
+from jmsclient.cli.main import jmsclient as command_line
 from jmsclient.history import open_history
 from tests.acceptance import network
 from tests.support.waiting import TIMEOUT, wait_until
@@ -43,7 +43,6 @@ class Stage:
         self.target, self.folder, self.url = target, folder, target.url
         self.source, self.output, self.failed = target.queues
         self.history_url = f"sqlite:{folder / 'history.db'}"
-        self.subscription_marker = folder.with_name("subscribed")
         self.events = []
         """The names of the warnings and errors that the library has emitted during the scene."""
 
@@ -85,13 +84,14 @@ class Stage:
         self.require("durable_subscriptions")
         if self.target.topic is None:
             raise NotApplicable("TOPIC")
-        self.subscription_marker.touch()  # a file, because another process cleans up after a failure
-        return self.target.topic, self.target.subscription
+        name = f"{self.target.subscription}{self.folder.name}"
+        (self.folder / "subscription").write_text(name)  # a file, because another process cleans up after a failure
+        return self.target.topic, name
 
     def unsubscribe(self):
-        if self.subscription_marker.exists():
-            self.cli("subscriptions", "unsubscribe", self.target.subscription, "--topic", self.target.topic, "--yes")
-            self.subscription_marker.unlink()
+        if (record := self.folder / "subscription").exists():
+            self.cli("subscriptions", "unsubscribe", record.read_text(), "--topic", self.target.topic, "--yes")
+            record.unlink()
 
     def worker(self, handler, source=None, **settings):
         """Return a worker with one trigger, to be run in a `with` block. `settings` are those of `Worker.trigger`."""
@@ -150,7 +150,7 @@ class Stage:
         """Run a `jmsclient` command on the target, and return its output. It runs in this process, to save starting Java."""
         output = io.TextIOWrapper(io.BytesIO(), write_through=True)
         with redirect_stdout(output), redirect_stderr(output):
-            code = main([*arguments, "--url", self.url])
+            code = command_line.main([*arguments, "--url", self.url], standalone_mode=False)
         text = output.buffer.getvalue().decode()
-        assert code == 0, f"{' '.join(arguments)} failed: {''.join(text.splitlines()[-1:])}"
+        assert not code, f"{' '.join(arguments)} failed: {''.join(text.splitlines()[-1:])}"
         return text

@@ -25,7 +25,8 @@ class Target:
     special_queues: dict[str, str] = field(default_factory=dict)
     """Queues with settings that only an administrator can choose, by their descriptions in `scenes/groups.py`."""
     environment: dict[str, str] = field(default_factory=dict)
-    subscription: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(4)}")
+    subscription: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(2)}")
+    """The prefix of this run's durable subscriptions."""
 
     def check(self):
         """Check the URL and the names, without connecting. Raises JmsClientError."""

@@ -53,12 +53,13 @@ def test_queue_with_a_message_is_refused_and_unchanged(url, connection, tmp_path
     assert (message.text, message.delivery_count) == ("a real order", 1)
 
 
-def test_hanging_scene_spoils_neither_the_next_scene_nor_the_clean_up(url, connection, tmp_path):
+@pytest.mark.parametrize("timeout", [0.1, 2], ids=["before subscribing", "after subscribing"])
+def test_hanging_scene_spoils_neither_the_next_scene_nor_the_clean_up(url, connection, tmp_path, timeout):
     administration = connection.administration
     with Runner(Target(url=url, queues=QUEUES, topic="topic:///T"), tmp_path) as runner:
         connection.send("A", "left behind")
         # The scene waits two seconds for a lease, so it cannot finish in this time.
-        assert runner.run("durable_subscription_survives_a_kill", timeout=2)[:2] == (FAILED, "did not finish in 2 s")
+        assert runner.run("durable_subscription_survives_a_kill", timeout)[:2] == (FAILED, f"did not finish in {timeout:.0f} s")
         assert runner.run("duplicates_run_once_across_a_restart").outcome == PASSED
     assert runner.clean_up_errors == {}
     assert list(administration.subscriptions()) == []
