@@ -155,6 +155,7 @@ class Lane:
             worker=worker,
             rate_limiter=lane_group.rate_limiter,
             stuck_calls=lane_group.stuck_calls,
+            shared_calls=lane_group.history_calls if plan.pool_role else None,
         )
         source = MessageSource(
             transport=transport,
@@ -167,6 +168,9 @@ class Lane:
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
         )
+        # A lane's watchdog may wait for that lane's JMS session, so it must not delay the other lanes.
+        self._watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock) if watchdog and plan.one_per_commit else None
+        watchdog = self._watchdog or watchdog
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
@@ -235,6 +239,8 @@ class Lane:
     def join(self) -> TriggerReport:
         """Wait until the pipeline has stopped, close the session, and return the pipeline's report."""
         report = self.pipeline.join()
+        if self._watchdog is not None:
+            self._watchdog.stop()
         self.close_session()
         return report
 

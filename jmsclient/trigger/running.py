@@ -43,6 +43,7 @@ from jmsclient.trigger.pipeline.suspension import APPLICATION, RETRY_FAILURE
 from jmsclient.trigger.state.counters import Counters, total
 from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.rate_limiter import RateLimiter
+from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
 from jmsclient.trigger.subscription import log_subscriptions, subscriptions_of
@@ -382,7 +383,9 @@ class RunningTrigger:
             pool.set_suspended(True, lambda pipeline: pipeline.suspend_exhausted(reason))
 
     def _new_lane_group(self) -> LaneGroup:
+        history = self.declaration.history
         return LaneGroup(
+            history_calls=SharedHistoryCalls(history, self._clock) if history is not None and history.sends_ahead else None,
             failed=self._on_failed,
             retries_exhausted=self._on_retries_exhausted,
             recovered=self._on_recovered,

@@ -1,7 +1,7 @@
 """Renews leases and applies stop, suspend and disable requests while a pipeline's thread is in a handler.
 
-A serial trigger runs its handler inline, because two thread switches per message would dominate its cost. The pipeline lock
-keeps the watchdog and the pipeline's thread from working at the same time.
+A serial trigger runs its handler inline, because two thread switches per message would dominate its cost. So does a transacted
+lane on a Java client. The pipeline lock keeps the watchdog and the pipeline's thread from working at the same time.
 
 Rules: TR-40, TR-61.
 """
@@ -21,7 +21,7 @@ WatchdogStep = Callable[[], float | None]
 
 
 class InlineWatchdog:
-    """A worker's watchdog, whose thread runs from the first `add` until `stop`. Thread-safe, and `wake` is also signal-safe."""
+    """A worker's or lane's watchdog, whose thread runs from the first `add` until `stop`. Thread-safe. `wake` is signal-safe."""
 
     def __init__(self, name: str, clock: Clock) -> None:
         self._name = name

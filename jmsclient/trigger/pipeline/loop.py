@@ -311,9 +311,7 @@ class Pipeline:
                 if not self.step():
                     return False
             if not self._is_finished:
-                if parts.shutdown.roll_back_waiting_call():
-                    parts.history.exchange(self._clock.monotonic())
-                parts.settlements.settle()
+                self._settle_last_call()
         except BaseException as error:  # noqa: BLE001  kept in `error`, which stop() reports
             self._record_failure(error)
         try:
@@ -384,6 +382,7 @@ class Pipeline:
             parts.history.exchange(now)
             parts.settlements.settle()
             if parts.shutdown.has_ended():
+                self._settle_last_call()
                 self._finish()
             return self._time_until_due()
         except BaseException as error:  # noqa: BLE001  # kept in `error`, which stop() reports
@@ -442,6 +441,12 @@ class Pipeline:
         return True
 
     # -- shutdown, under the pipeline lock --------------------------------------------------------------------------
+
+    def _settle_last_call(self) -> None:
+        parts = self._parts
+        if parts.shutdown.roll_back_waiting_call():
+            parts.history.exchange(self._clock.monotonic())
+        parts.settlements.settle()
 
     def _park_sends(self) -> None:
         """Save the unconfirmed outgoing messages in the history, because the trigger has permanently lost its receiver."""

@@ -12,6 +12,7 @@ from jmsclient.trigger.state.demand import Demand
 from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommands
 from jmsclient.trigger.state.message_log import MessageLog
 from jmsclient.trigger.state.rate_limiter import RateLimiter
+from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 
 
@@ -54,13 +55,14 @@ class TriggerContext:
         worker: str,
         rate_limiter: RateLimiter | None,
         stuck_calls: StuckCalls,
+        shared_calls: SharedHistoryCalls | None = None,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         return cls(
             declaration=declaration,
             clock=clock,
             counters=counters,
-            history=None if declaration.history is None else HistoryClient(declaration.history, clock),
+            history=None if declaration.history is None else HistoryClient(declaration.history, clock, shared_calls),
             commands=HistoryCommands(declaration, worker),
             rate_limiter=rate_limiter,
             stuck_calls=stuck_calls,

@@ -37,6 +37,7 @@ from jmsclient.history.entries import (
 from jmsclient.history.positions import POSITION_TTL
 from jmsclient.trigger.declaration.joins import SET_SOURCE, JoinSpec
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.work_item import WorkItem
 
 OnReply = Callable[[WorkItem, Reply], None]
@@ -62,8 +63,9 @@ MAX_CALLS_IN_FLIGHT = 8
 class HistoryClient:
     """Queues one lane's history commands, and sends many of them in each call to the store."""
 
-    def __init__(self, history: DocumentHistory, clock: Clock) -> None:
+    def __init__(self, history: DocumentHistory, clock: Clock, shared_calls: SharedHistoryCalls | None = None) -> None:
         self._history = history
+        self._caller = shared_calls or history
         self._clock = clock
         self._seconds_spent = 0.0
         self._waiting: list[QueuedCommands] = []
@@ -174,7 +176,7 @@ class HistoryClient:
     def _send(self) -> None:
         group, self._waiting, self._command_count = self._waiting, [], 0
         started = self._clock.monotonic()
-        self._sent.append((group, self._history.begin([queued[0] for queued in group])))
+        self._sent.append((group, self._caller.begin([queued[0] for queued in group])))
         self._seconds_spent += self._clock.monotonic() - started
         if self._send_threshold < math.inf:
             self._send_threshold = (

@@ -10,6 +10,7 @@ from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.contract import token_factory
 from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.rate_limiter import RateLimiter
+from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
 
@@ -144,5 +145,6 @@ class LaneGroup:
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
     overlap_warning: threading.Lock = field(default_factory=threading.Lock)
     """The lane that warns of overlapping message groups acquires this lock for good, so that the trigger warns once."""
+    history_calls: SharedHistoryCalls | None = None
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)
