@@ -168,9 +168,8 @@ class Lane:
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
         )
-        # A lane's watchdog may wait for that lane's JMS session, so it must not delay the other lanes.
-        self._watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock) if watchdog and plan.one_per_commit else None
-        watchdog = self._watchdog or watchdog
+        if watchdog is not None and plan.one_per_commit:  # it may wait for this lane's session, which must not delay other lanes
+            watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock, stops_at_remove=True)
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
         if is_first:
@@ -239,8 +238,6 @@ class Lane:
     def join(self) -> TriggerReport:
         """Wait until the pipeline has stopped, close the session, and return the pipeline's report."""
         report = self.pipeline.join()
-        if self._watchdog is not None:
-            self._watchdog.stop()
         self.close_session()
         return report
 

@@ -54,6 +54,27 @@ def test_transacted_trigger_commits_without_redeliveries(backend, settings):
     assert [settlement.delivery_count for settlement in backend.settlements] == [1] * 40
 
 
+def test_stop_rolls_back_transacted_calls_whose_sends_hang(backend, monkeypatch):
+    worker, sending, gate = Worker(backend.url, history="memory:"), threading.Event(), threading.Event()
+    was_released = []
+
+    def hang(*_):
+        sending.set()
+        was_released.append(gate.wait(TIMEOUT))
+
+    @worker.trigger(Q, transacted=True, concurrency=2)
+    def book(message: Message, delivery: Delivery):
+        delivery.send("invoices", message.text)
+
+    monkeypatch.setattr(SenderCache, "send", hang)
+    worker.start()
+    sending.wait(TIMEOUT)
+    trigger = worker.triggers[Q]
+    worker.stop(0.1)
+    assert (was_released, trigger.active_messages, trigger.counters["completed"]) == ([], 0, 0)
+    gate.set()
+
+
 def test_trigger_fetches_no_more_than_handlers_can_run(backend):
     worker, held = Worker(backend.url), []
 

@@ -23,7 +23,8 @@ WatchdogStep = Callable[[], float | None]
 class InlineWatchdog:
     """A worker's or lane's watchdog, whose thread runs from the first `add` until `stop`. Thread-safe. `wake` is signal-safe."""
 
-    def __init__(self, name: str, clock: Clock) -> None:
+    def __init__(self, name: str, clock: Clock, *, stops_at_remove: bool = False) -> None:
+        self._stops_at_remove = stops_at_remove
         self._name = name
         self._wakeup = clock.wakeup()
         self._steps: tuple[WatchdogStep, ...] = ()
@@ -46,6 +47,8 @@ class InlineWatchdog:
         """Stop calling the `step` of a pipeline that has ended."""
         with self._lock:
             self._steps = tuple(other for other in self._steps if other != step)
+        if self._stops_at_remove:
+            self.stop()
 
     def wake(self) -> None:
         """Run all steps at once, because a pipeline has received a request."""

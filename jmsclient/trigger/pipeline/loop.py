@@ -285,7 +285,7 @@ class Pipeline:
         if self._thread.ident is not None:
             self._finished.wait()
             self._finished.wake()  # pass the wakeup on to any other waiting thread
-        if not self._parts.in_flight.running:
+        if not (self._parts.in_flight.running or self._parts.waker.in_handler):
             self._thread.join()
         return self._parts.shutdown.report()
 

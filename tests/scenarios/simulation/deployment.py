@@ -51,6 +51,8 @@ class Deployment:
             Host(name, world, application, self.broker, SimulatedHistory(world, self.history, on_loop=application.config.on_loop))
             for name in world.draw("hosts", "A", "AB")
         ]
+        for host in self.hosts:  # like Redis, so that transacted lanes combine their calls
+            host.history.sends_ahead = application.config.java_client and application.config.transacted
         self.faults: Counter[str] = Counter()
         self.sent_again: Counter[str] = Counter()
         self.events: list[Event] = []
