@@ -31,6 +31,7 @@ from jmsclient_jvm.errors import (
     SendRefusedAtCommitError,
     describe,
     find_secrets,
+    refused_address,
     standard_error,
     without_secrets,
 )
@@ -46,6 +47,8 @@ TRANSACTED, AUTO, CLIENT = 0, 1, 2
 """The JMS session modes."""
 SYNCHRONOUS_SEND_SECONDS = 60.0
 """Seconds after a refusal for which each send waits for the broker, so that the next refusal fails only its own send."""
+REFUSAL_SECONDS = 10.0
+"""Seconds for which an address that failed a commit counts as refusing. By default, Artemis caches a permission for as long."""
 _client_id_holders: set[JvmContext] = set()
 """The connections of this process that have, or are asking for, a client id."""
 
@@ -70,6 +73,8 @@ class JvmContext:
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.synchronous_sends_until = -math.inf
+        self.refusals: dict[str, tuple[float, JmsClientError]] = {}
+        """The expiry and error of each address that failed a commit. The dictionary is replaced, so readers need no lock."""
         self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The `ConsumerTies` that the receivers of each consumer pool share."""
         self.own_temporaries: dict[str, Any] = {}
@@ -201,6 +206,13 @@ class JvmContext:
     def expect_refusals(self) -> None:
         """Make this connection's sends synchronous for a while."""
         self.synchronous_sends_until = self.clock.monotonic() + SYNCHRONOUS_SEND_SECONDS
+
+    def remember_refusal(self, error: JmsClientError) -> None:
+        """Make transacted sends to the address that failed a commit raise, so that the next attempt fails only their messages."""
+        if (address := refused_address(error)) is not None:
+            now = self.clock.monotonic()
+            current = {name: refusal for name, refusal in self.refusals.items() if refusal[0] > now}
+            self.refusals = current | {address: (now + REFUSAL_SECONDS, error)}
 
     @cached_property
     def prefetching_factory(self) -> Any:

@@ -22,6 +22,10 @@ class AddressMissingError(errors.InvalidDestinationError):
     """Artemis, or a broker that is derived from it, refused a send because the address was deleted."""
 
 
+class HandleLimitError(errors.ResourceAllocationError):
+    """A session may open no further producer or consumer."""
+
+
 class SendRefusedAtCommitError(errors.TransactionRolledBackError):
     """The broker rolled a transaction back, because it had refused a send for which the client did not wait."""
 
@@ -31,6 +35,7 @@ _SENSITIVE_NAME = r"pass|pwd|credential|secret|token|key$"
 _SECRET_IN_URL = re.compile(rf"(?i)://[^/@:]*:([^@]+)@|(?:{_SENSITIVE_NAME})\w*=([^&;]+)")
 _OUTCOME_UNKNOWN = re.compile(r"(?i)in.?doubt|may have been successful|connection offline")
 """Matches the texts with which a client that reconnects by itself reports an unconfirmed commit as a rollback."""
+_REFUSED_ADDRESS = re.compile(r"(?:permission='SEND'(?: for queue \S+)? on address|Address Does Not Exist:) ([^\s,;\]]+)")
 _ADD_JAR = "add the jar with that class to the classpath"
 _CHECK_USER = "check the user name, the password and the user's permissions"
 _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
@@ -86,6 +91,11 @@ def without_secrets(text: str, secrets: Iterable[str]) -> str:
     for secret in secrets:
         text = text.replace(secret, HIDDEN)
     return errors.printable(" ".join(text.split()), errors.MAX_TEXT_LENGTH)
+
+
+def refused_address(error: errors.JmsClientError) -> str | None:
+    """Return the forbidden or missing address that an error of Artemis names, or None."""
+    return match[1] if (match := _REFUSED_ADDRESS.search(str(error))) else None
 
 
 def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:

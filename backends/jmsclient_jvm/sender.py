@@ -30,7 +30,7 @@ from jmsclient.errors import (
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt, Sender
 from jmsclient.transport.replies import TemporaryQueueGoneError, note_temporary
-from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.codec.destinations import is_temporary, java_name, to_java
 from jmsclient_jvm.codec.encoding import encode_message
 from jmsclient_jvm.codec.writer import MessageWriter, SentHeaders, time_to_live
 from jmsclient_jvm.errors import SendRefusedAtCommitError
@@ -65,7 +65,7 @@ class _SendProgress:
 
 
 class JvmSender(Sender):
-    """A JMS producer, which is recreated if its session was closed. Construct it on the slot's executor."""
+    """A JMS producer, which is recreated if it or its session was closed. Construct it on the slot's executor."""
 
     def __init__(self, slot: Slot, destination: Destination, *, transacted: bool) -> None:
         self._slot = slot
@@ -73,14 +73,19 @@ class JvmSender(Sender):
         self._name = display_name(destination)
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
-        self._is_temporary = slot.context.profile.is_temporary(slot.context.api, self._target)
-        self._session: Any = None
+        self._destination = destination
+        self._java_name = java_name(self._target)
+        self._is_temporary = is_temporary(slot.context, destination, self._target)
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
         self._writer = MessageWriter(slot.context)
         self._closed = False
-        with self._noticing_deletion():
-            self._ensure_producer()
+        try:
+            with self._noticing_deletion():
+                self._ensure_producer()
+        except Exception:
+            slot.close_producer(self)
+            raise
 
     @contextmanager
     def _noticing_deletion(self) -> Iterator[None]:
@@ -89,6 +94,8 @@ class JvmSender(Sender):
             yield
         except jpype.JException as exception:
             if not self._is_temporary:
+                if self._context.naming is not None:
+                    self._forget_target(exception)
                 raise
             error = self._context.diagnose(exception)
             if isinstance(error, InvalidDestinationError):
@@ -96,11 +103,21 @@ class JvmSender(Sender):
             note_temporary(error)
             raise error from None
 
+    def _forget_target(self, exception: Exception) -> None:
+        """Have the destination looked up again, because it may have moved. Raises DestinationPausedError while it is moving."""
+        self._slot.close_producer(self)
+        self._target = None
+        if isinstance(self._context.translate(exception), InvalidDestinationError):
+            with suppress(jpype.JException):
+                self._target = to_java(self._context, self._slot.session, self._destination)
+
     def _ensure_producer(self) -> None:
-        if (session := self._slot.session) is not self._session:
-            self._producer: Any = session.createProducer(self._target)
-            self._session, self._delay, self._is_synchronous = session, 0, False
-        context = self._context
+        context, slot, session = self._context, self._slot, self._slot.session
+        if self not in slot.producers:
+            if self._target is None:
+                self._target = to_java(context, session, self._destination)
+            self._producer = slot.producers[self] = slot.open_handle(partial(session.createProducer, self._target))
+            self._delay, self._is_synchronous = 0, False
         expects_refusals = context.clock.monotonic() < context.synchronous_sends_until
         if self._is_temporary and expects_refusals and context.profile.is_deleted(session, self._target):
             raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone")
@@ -178,6 +195,9 @@ class JvmSender(Sender):
 
     def _send_each(self, progress: _SendProgress) -> None:
         self._ensure_producer()
+        expiry, refusal = self._context.refusals.get(self._java_name, (0.0, None))
+        if refusal is not None and self._context.clock.monotonic() < expiry:
+            raise type(refusal)(str(refusal))
         for count, content in enumerate(progress.messages, 1):
             send = self._prepare(content)
             progress.mark_attempted(count)
@@ -222,8 +242,4 @@ class JvmSender(Sender):
     def close(self, deadline: float | None) -> None:
         if not self._closed and not self._slot.is_closed:
             self._closed = True
-            self._slot.executor.submit(self._close_producer)
-
-    def _close_producer(self) -> None:
-        if self._slot.has_session and self._slot.session is self._session:
-            self._producer.close()
+            self._slot.executor.submit(partial(self._slot.close_producer, self))

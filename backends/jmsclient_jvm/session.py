@@ -68,7 +68,7 @@ class JvmSession(TransportSession):
     def _create_receiver(self, spec: ReceiverSpec, sink: Sink) -> PollingReceiver:
         context = self._context
         # Consumers that prefetch would take each other's messages, and some brokers count a delivery each time that one is closed.
-        if context.prefetches and not context.profile.prefetch_is_off_by_default:
+        if context.prefetches:
             spec = replace(spec, concurrency=1)
         if spec.kind == "browse":
             return BrowsingReceiver(context, spec, sink)
@@ -119,6 +119,7 @@ class JvmSession(TransportSession):
         except TransactionRolledBackError:
             raise
         except (ConfigurationError, AddressFullError, AddressMissingError) as error:  # Artemis refuses a send only at the commit
+            self._context.remember_refusal(error)
             raise TransactionRolledBackError(f"the broker refused the transaction: {error}") from error
         except JmsClientError as error:
             raise TransactionInDoubtError(f"the commit was not confirmed: {error}") from error

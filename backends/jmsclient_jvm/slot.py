@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,6 +13,7 @@ import jpype
 from jmsclient.errors import IllegalStateError
 from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
+from jmsclient_jvm.errors import HandleLimitError
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.session_supply import Shrink
 
@@ -44,6 +46,8 @@ class Slot:
         self.is_transacted = mode == TRANSACTED
         self.is_closed = False
         self.is_for_receiving = False
+        self.producers: dict[object, Any] = {}
+        """The session's Java producers, by sender. A sender whose producer was closed opens another."""
         self._mode = mode
         self._session = session
         self._holder: Shrink | None = None
@@ -68,6 +72,23 @@ class Slot:
         self._session = self.context.sessions.open_extra(holder)
         self._holder = holder if self.has_session else None
         return self.has_session
+
+    def open_handle(self, create: Callable[[], Any]) -> Any:
+        """Create a producer or consumer. If the session has run out of handles, close its producers and try again."""
+        try:
+            return create()
+        except jpype.JException as error:
+            if not (self.producers and isinstance(self.context.translate(error), HandleLimitError)):
+                raise
+        for sender in list(self.producers):
+            self.close_producer(sender)
+        return create()
+
+    def close_producer(self, sender: object) -> None:
+        """Close a sender's producer, if it has one. Its sends stay in the transaction."""
+        if (producer := self.producers.pop(sender, None)) is not None:
+            with suppress(jpype.JException):  # the session's next call reports a lost connection
+                producer.close()
 
     def commit(self) -> None:
         """Consume every message that the session has received."""
@@ -106,6 +127,7 @@ class Slot:
         """Close the Java session, which rolls it back. The next use opens another."""
         session, self._session, self.work = self._session, None, UnitOfWork()
         holder, self._holder = self._holder, None
+        self.producers.clear()
         try:
             if session is not None:
                 session.close()

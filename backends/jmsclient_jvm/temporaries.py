@@ -28,7 +28,7 @@ class TemporaryDestinations:
         def create() -> Destination:
             session = self._slot.session
             java_destination = session.createTemporaryQueue() if kind == "queue" else session.createTemporaryTopic()
-            destination = from_java(self._slot.context, java_destination)
+            destination = from_java(self._slot.context, java_destination, created_as=kind)
             self._created[destination.address] = java_destination
             return destination
 

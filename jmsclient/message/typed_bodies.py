@@ -17,9 +17,10 @@ from typing import Any, Union, get_args, get_origin
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.message.annotations import class_of, is_dataclass, is_from_library, is_subclass, narrowest_first, resolve_alias
+from jmsclient.message.ccsid import decode_by_ccsid, unformatted_charset
 from jmsclient.message.content import Content, MessageKind
 from jmsclient.message.json_text import check_json_size, parse_json, to_json
-from jmsclient.message.text_codec import BOM, as_bytes, decode_text
+from jmsclient.message.text_codec import BOM, as_bytes, decode_text, names_charset
 from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan, JsonNumber, type_name, with_article
 from jmsclient.message.xml_bodies import is_element_type, is_xml_model_type, is_xml_text, parse_xml, to_xml
 
@@ -158,7 +159,14 @@ def convert_content(convert: Convert, content: Content) -> Any:
             raise
     wire = content.wire_details()
     content_type = (wire and wire.content_type) or content.header("content_type")
-    return convert(decode_text(body, content_type, wire.content_encoding if wire else None))
+    encoding = wire.content_encoding if wire else None
+    try:
+        text = decode_text(body, content_type, encoding)
+    except MessageFormatError:  # the CCSID comes last, because many senders leave it at their queue manager's default
+        if encoding or names_charset(content_type, None) or not (charset := unformatted_charset(content.properties())):
+            raise
+        text = decode_by_ccsid(body, charset)
+    return convert(text)
 
 
 def convert_data(convert: Convert, data: Any) -> Any:

@@ -255,9 +255,11 @@ class RunningTrigger:
         return self._first_lane.read_ahead
 
     @property
-    def state(self) -> TriggerState:
-        """One of "enabled", "suspended" and "disabled"."""
-        if self._disabled:
+    def state(self) -> TriggerState | Literal["failed"]:
+        """One of "enabled", "suspended" and "disabled", or "failed" if an error has ended it. A stopped trigger is "disabled"."""
+        if self.error is not None and not self._disabled:
+            return "failed"
+        if self._disabled or (self._is_closing and not self.pipelines):
             return "disabled"
         return "enabled" if self._lane_group.suspended.oldest is None else "suspended"
 

@@ -13,12 +13,17 @@ import jpype
 from cachetools import LRUCache
 
 from jmsclient.destination import Destination, Topic, display_name
-from jmsclient.errors import InvalidDestinationError
+from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.profiles.urls import PROVIDER_URL
 
 # JMS cannot create a temporary destination from its name, so the Java objects are remembered, by vendor and address.
 _temporaries: LRUCache[tuple[str, str], Any] = LRUCache(maxsize=10_000)
-_lock = threading.Lock()  # guards `_temporaries`
+_created: LRUCache[tuple[str, str], bool] = LRUCache(maxsize=10_000)
+"""The keys of `_temporaries` that this process has created. The others only implement a temporary interface."""
+_resolved: LRUCache[tuple[str | None, str], bool] = LRUCache(maxsize=10_000)
+"""The names that have resolved on any connection, each with the URL of its naming service."""
+_lock = threading.Lock()  # guards these caches
 
 
 def to_java(context: JvmContext, session: Any, destination: Destination, *, takes: bool = False) -> Any:
@@ -29,8 +34,7 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
         return temporary
     if destination.jndi and context.naming is None:
         raise InvalidDestinationError(f"{display_name(destination)} is a JNDI name, but the URL has no jndi.* parameters; add them")
-    with context.naming_lock:
-        java_destination = context.profile.java_destination(session, context.naming, destination, takes=takes)
+    java_destination = _resolve(context, session, destination, takes=takes)
     if not isinstance(java_destination, context.api.Topic if isinstance(destination, Topic) else context.api.Queue):
         raise InvalidDestinationError(
             f"{display_name(destination)} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
@@ -38,9 +42,35 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
     return java_destination
 
 
+def _resolve(context: JvmContext, session: Any, destination: Destination, *, takes: bool) -> Any:
+    """Create or look up a Java destination. Raises DestinationPausedError if its JNDI name has disappeared."""
+    key = context.settings.jndi.get(PROVIDER_URL.removeprefix("jndi.")), destination.route
+    try:
+        with context.naming_lock:
+            target = context.profile.java_destination(session, context.naming, destination, takes=takes)
+    except jpype.JClass("javax.naming.NameNotFoundException"):
+        with _lock:
+            if not _resolved.get(key):
+                raise
+        raise DestinationPausedError(
+            f"the JNDI name {display_name(destination)} is no longer bound; retry after its server has restarted or migrated"
+        ) from None
+    if context.naming is not None:
+        with _lock:
+            _resolved[key] = True
+    return target
+
+
+def is_temporary(context: JvmContext, destination: Destination, target: Any) -> bool:
+    """Return whether a destination, whose Java object is `target`, is known to be temporary."""
+    with _lock:
+        is_created = destination.address in context.own_temporaries or (context.vendor, destination.address) in _created
+    return is_created or context.profile.is_temporary(context.api, target)
+
+
 def is_pattern(address: str, source: Any) -> bool:
     """Return whether a consumer's destination may stand for several. For a JNDI name, only the Java `source` shows that."""
-    return not set("*#>+,").isdisjoint(unquote(address) + _java_name(source))
+    return not set("*#>+,").isdisjoint(unquote(address) + java_name(source))
 
 
 @lru_cache(maxsize=1024)
@@ -55,18 +85,23 @@ def matching_queue(source: str, address: str) -> str | None:
     return None
 
 
-def _java_name(destination: Any) -> str:
+def java_name(destination: Any) -> str:
+    """Return the provider's name of a Java destination without its options, or an empty string."""
     for getter in ("getTopicName", "getQueueName"):
         with suppress(jpype.JException, AttributeError):
-            return str(getattr(destination, getter)()).partition("?")[0]
+            if name := getattr(destination, getter)():
+                return str(name).partition("?")[0]
     return ""
 
 
-def from_java(context: JvmContext, destination: Any) -> Destination:
-    """Convert a Java destination to a `Destination`."""
+def from_java(context: JvmContext, destination: Any, *, created_as: str | None = None) -> Destination:
+    """Convert a Java destination to a `Destination`. `created_as` is "queue" or "topic" for a new temporary destination."""
     api = context.api
-    converted = context.profile.python_destination(destination, is_queue=isinstance(destination, api.Queue))
+    is_queue = created_as == "queue" if created_as else context.profile.is_queue(api, destination)
+    converted = context.profile.python_destination(destination, is_queue=is_queue)
     if isinstance(destination, (api.TemporaryQueue, api.TemporaryTopic)):
         with _lock:
             _temporaries[context.vendor, converted.address] = destination
+            if created_as:
+                _created[context.vendor, converted.address] = True
     return converted

@@ -58,8 +58,6 @@ class Profile:
     """Whether the client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
     """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
-    prefetch_is_off_by_default: ClassVar[bool] = False
-    """Whether `receive` prefetches only if an administrator has turned that on, in a setting that `prefetches` cannot read."""
     wildcards_span_queues: ClassVar[bool] = False
     """Whether a wildcard consumer takes messages from the matching queues, rather than copies from a queue of its own."""
     knows_delivery_limits: ClassVar[bool] = False
@@ -156,9 +154,19 @@ class Profile:
             set_property(target, name.removeprefix("vendor."), value)
         return target
 
+    def is_queue(self, api: Any, target: Any) -> bool:
+        """Return whether a Java destination is a queue. Some clients have one class for queues and topics."""
+        if not (isinstance(target, api.Queue) and isinstance(target, api.Topic)):
+            return isinstance(target, api.Queue)
+        try:
+            return bool(target.isQueue() if hasattr(target, "isQueue") else target.getQueueName())
+        except api.JMSException:
+            return False
+
     def is_temporary(self, api: Any, target: Any) -> bool:
-        """Return whether a Java destination is known to be temporary. A class that implements both interfaces proves nothing."""
-        return isinstance(target, api.TemporaryQueue) != isinstance(target, api.TemporaryTopic)
+        """Return whether a Java destination is known to be temporary. A class for both queues and topics proves nothing."""
+        has_one_kind = isinstance(target, api.Queue) != isinstance(target, api.Topic)
+        return has_one_kind and isinstance(target, (api.TemporaryQueue, api.TemporaryTopic))
 
     def reuses_temporary(self, destination: Destination) -> bool:
         """Return whether a temporary destination is reached through its original Java object, rather than by its name."""
@@ -175,6 +183,9 @@ class Profile:
     def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         """Create a consumer of the queue `destination`, whose Java destination is `source`."""
         return session.createConsumer(source, selector) if selector else session.createConsumer(source)
+
+    def check_topic(self, topic: Destination) -> None:
+        """Warn if a subscriber would miss some of the topic's messages."""
 
     def reserves_groups(self, factory: Any) -> bool:
         """Return whether the broker may tie a message group, or a whole queue, to one consumer."""

@@ -16,11 +16,13 @@ import jpype
 
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, Topic
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, JmsClientError, MessageFormatError
+from jmsclient.message.ccsid import charset_decoders
 from jmsclient.message.conversion import Byte, Int
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, QueueReadAhead
 from jmsclient.url_parameters import UrlParameters
+from jmsclient_jvm.charsets import decode_in_java
 from jmsclient_jvm.errors import MissingRequirementError, describe
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.ibm_mq_inquiry import (
@@ -142,6 +144,7 @@ class IbmMqProfile(Profile):
         return error
 
     def connected(self, connection: Any) -> None:
+        charset_decoders.add(decode_in_java)
         self._is_direct = str(connection.getClass().getName()).startswith("com.ibm.")
 
     def capabilities(self, detected: Capabilities) -> Capabilities:

@@ -19,7 +19,7 @@ from jmsclient.errors import (
     ResourceAllocationError,
     TransactionRolledBackError,
 )
-from jmsclient_jvm.errors import causes
+from jmsclient_jvm.errors import HandleLimitError, causes
 from jmsclient_jvm.tls.failures import tls_problem
 from jmsclient_jvm.tls.settings import TlsSettings
 
@@ -32,6 +32,7 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2009: (ConnectionLostError, "retry; if it recurs, check the network and the queue manager's error log"),
     2010: (MessageTooLargeError, "raise the channel's MAXMSGL, on the server and in the client's channel definition"),
     2016: (DestinationPausedError, "retry after the queue is set to GET(ENABLED)"),
+    2017: (HandleLimitError, "close some consumers, or raise the queue manager's MAXHANDS"),
     2024: (ResourceAllocationError, "commit more often or raise the queue manager's MAXUMSGS"),
     2025: (ResourceAllocationError, "retry; raise the queue manager's limit of connections"),
     2030: (MessageTooLargeError, "raise the queue's MAXMSGL"),

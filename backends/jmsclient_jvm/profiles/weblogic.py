@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -11,11 +12,12 @@ from typing import Any
 import jpype
 
 from jmsclient.destination import Destination
+from jmsclient.errors import DestinationPausedError, JmsClientError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.urls import jndi_parameters, servers
-from jmsclient_jvm.profiles.weblogic_members import MemberBrowsers, MemberConsumers, QueueMembers
+from jmsclient_jvm.profiles.weblogic_members import MemberBrowsers, MemberConsumers, QueueMembers, is_pause
 
 UNIT_OF_ORDER = "JMS_BEA_UnitOfOrder"
 TRANSACTION_TIMEOUT = 3600.0
@@ -29,7 +31,6 @@ class WebLogicProfile(Profile):
 
     schemes = tuple(_PORTS)
     packages = ("weblogic.",)
-    prefetch_is_off_by_default = True
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes to `_received`
@@ -49,7 +50,8 @@ class WebLogicProfile(Profile):
         return {"factory": "weblogic.jms.ConnectionFactory"} | parameters
 
     def connected(self, connection: Any) -> None:
-        _uncast(connection).setReconnectPolicy("none")
+        with suppress(AttributeError, jpype.JException):  # Oracle has deprecated this call along with the client's reconnection
+            _uncast(connection).setReconnectPolicy("none")
         self._default_units = jpype.java.util.Collections.synchronizedMap(jpype.java.util.WeakHashMap())
 
     def disconnected(self) -> None:
@@ -57,7 +59,14 @@ class WebLogicProfile(Profile):
             members.close()
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, hold_limit=TRANSACTION_TIMEOUT, delayed_delivery=True)
+        return replace(detected, hold_limit=TRANSACTION_TIMEOUT, delayed_delivery=True, order_property=UNIT_OF_ORDER)
+
+    def prefetches(self, factory: Any) -> bool:
+        """Assume the default, because a client cannot read the factory's prefetch mode for synchronous consumers."""
+        return False
+
+    def error(self, exception: Any, text: str) -> JmsClientError | None:
+        return DestinationPausedError(f"{text}; retry after the destination is resumed") if is_pause(exception) else None
 
     def enter_thread(self, environment: Mapping[str, str]) -> Any:
         """Open a JNDI context, because WebLogic authorises each call as the user of the calling thread's context."""
@@ -74,13 +83,16 @@ class WebLogicProfile(Profile):
     def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         api = jpype.JPackage(type(session).__name__.removesuffix(".Session"))
         open_member = partial(super().open_consumer, session, destination=destination, selector=selector)
-        if isinstance(source, api.TemporaryQueue) or (members := self._members_of(destination)).is_physical:
+        if (members := self._members_of(destination)).is_physical or not self.is_queue(api, source):
             return open_member(source)
         return api.MessageConsumer @ jpype.JProxy(api.MessageConsumer, inst=MemberConsumers(members, source, open_member))
 
     def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         open_member = partial(super().open_browser, session, destination=destination, selector=selector)
         return MemberBrowsers([open_member(member) for member in self._members_of(destination).available.values() or [source]])
+
+    def check_topic(self, topic: Destination) -> None:
+        self._members_of(topic)  # the report of the members causes the warning
 
     def _members_of(self, destination: Destination) -> QueueMembers:
         if not (self._environment and _is_jndi_name(destination)):

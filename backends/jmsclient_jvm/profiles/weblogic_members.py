@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -17,8 +18,18 @@ from jmsclient_jvm.errors import describe, find_secrets
 DISCOVERY_TIMEOUT = 5.0
 REBALANCE_INTERVAL = 1.0
 """While the members are unknown, a consumer is reopened after this many seconds, so that WebLogic binds it to another member."""
+MEMBER_RETRY_DELAY = 2.0
+"""Seconds for which a member is skipped after a failed receive, so that the other members are served."""
+_PAUSED = re.compile(r"(?i)[\s\[(]paused(?![\w/@!-]|\.\w)|Paused\w*Exception")
+"""Matches the word, but not a part of a destination's name."""
 _EXTENSIONS = "weblogic.jms.extensions"
 _UNKNOWN_MEMBER = ""
+
+
+def is_pause(exception: Any) -> bool:
+    """Return whether a Java exception says that a destination is paused. Oracle documents neither its class nor its text."""
+    has_other_meaning = re.search("NameNotFound|Security|Selector|RolledBack", type(exception).__name__)
+    return not has_other_meaning and _PAUSED.search(describe(exception)) is not None
 
 
 class QueueMembers:
@@ -27,12 +38,14 @@ class QueueMembers:
     def __init__(self, name: str) -> None:
         self.name = name
         self.is_physical = False
-        """Whether the queue is known not to be distributed."""
+        """Whether the destination is known not to be a distributed queue."""
         self.available: dict[str, Any] = {}
         """The members' Java destinations by JNDI name. The dictionary is replaced and never changed, so readers need no lock."""
         self.last_served = ""
         """The member that delivered the last message to any consumer. The next poll starts with the following member."""
         self.failing: set[str] = set()
+        self.retry_at: dict[str, float] = {}
+        """The monotonic time until which each member is skipped."""
         self.secrets: list[str] = []
         self._lock = threading.Lock()  # serialises changes to `available`
         self._reported = threading.Event()
@@ -63,14 +76,25 @@ class QueueMembers:
                 registration.unregister()
 
     def _add(self, _name: str, details: Any) -> None:
-        member_type = jpype.JClass(f"{_EXTENSIONS}.DestinationDetail").DESTINATION_TYPE_DD_QUEUE
-        if any(detail.getType() != member_type for detail in details):
+        types = jpype.JClass(f"{_EXTENSIONS}.DestinationDetail")
+        if any(detail.getType() != types.DESTINATION_TYPE_DD_QUEUE for detail in details):
+            partitioned = getattr(types, "DESTINATION_TYPE_PARTITIONED_DT", None)
+            partitions = [str(detail.getJNDIName()) for detail in details if detail.getType() == partitioned]
+            if partitions and self.name not in partitions and not self.is_physical:
+                self._warn_of_partitions(partitions)
             self.is_physical = True
         else:
             added = {str(detail.getJNDIName()): detail.getDestination() for detail in details}
             with self._lock:
                 self.available = self.available | added
         self._reported.set()
+
+    def _warn_of_partitions(self, members: list[str]) -> None:
+        text = (
+            f"{self.name} is a partitioned distributed topic, so this subscriber gets the messages of only one member; "
+            f"subscribe to each member (now {', '.join(members)}), or set the topic's forwarding policy to Replicated"
+        )
+        emit("jvm", "topic_partitioned", text, level=logging.WARNING, destination=self.name)
 
     def _remove(self, _name: str, details: Any) -> None:
         names = {str(detail.getJNDIName()) for detail in details}
@@ -114,7 +138,11 @@ class MemberConsumers:
             self._close(name)
 
     def _poll(self, call: Callable[[Any], Any], *, first_only: bool = False) -> Any:
-        """Call each member's consumer until a call returns a message. Skip failing members, and raise only if all of them fail."""
+        """Call each member's consumer until a call returns a message.
+
+        Skip a member that is paused or cannot be opened, unless all fail. Raise any other error of a receive, because the session
+        may now hold a message that a commit would lose.
+        """
         sources, errors = self._sources(), {}
         for name, source in sources:
             try:
@@ -122,8 +150,13 @@ class MemberConsumers:
                     self._consumers[name] = self._open(source)
                 message = call(self._consumers[name])
             except jpype.JException as error:
+                may_hold_message = name in self._consumers and not is_pause(error)
                 self._close(name)
                 errors[name] = error
+                if may_hold_message:
+                    self._members.retry_at[name] = time.monotonic() + MEMBER_RETRY_DELAY
+                    self._members.last_served = name
+                    raise
                 if len(errors) == len(sources):
                     raise
                 continue
@@ -150,7 +183,8 @@ class MemberConsumers:
         for name in names_to_close:
             self._close(name)
         last = self._members.last_served
-        return [(name, sources[name]) for name in sorted(sources, key=lambda name: (name <= last, name))]
+        due = [name for name in sources if self._members.retry_at.get(name, now) <= now]
+        return [(name, sources[name]) for name in sorted(due or sources, key=lambda name: (name <= last, name))]
 
     def _close(self, name: str) -> None:
         if (consumer := self._consumers.pop(name, None)) is not None:

@@ -24,12 +24,12 @@ import jpype
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
-from jmsclient.destination import display_name
+from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import MessageDecoder, Received
-from jmsclient_jvm.codec.destinations import to_java
+from jmsclient_jvm.codec.destinations import is_temporary, to_java
 from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
@@ -68,6 +68,7 @@ class PollingReceiver(Receiver):
         self._total_requested = 0
         self._total_served = 0
         self._is_polling = False
+        self._is_temporary = False
         self._is_backing_off = False
         self._backoff = 0.0
         self._messages_since_empty_poll = 0
@@ -342,6 +343,9 @@ class PollingReceiver(Receiver):
 
     def _resolve(self, session: Any) -> None:
         self._source = to_java(self._context, session, self.spec.destination, takes=self._acknowledges_on_arrival)
+        self._is_temporary = is_temporary(self._context, self.spec.destination, self._source)
+        if isinstance(self.spec.destination, Topic) and not self._is_temporary:
+            self._context.profile.check_topic(self.spec.destination)
         self._decoder = self._create_decoder()
         self._selector = encode_selector(session, self.spec.selector)
 
@@ -350,10 +354,7 @@ class PollingReceiver(Receiver):
 
     def _can_use_second_connection(self) -> bool:
         """Return whether read ahead can get the client's prefetch from a second connection."""
-        context = self._context
-        if self.spec.no_local or isinstance(self._source, (context.api.TemporaryQueue, context.api.TemporaryTopic)):
-            return False
-        return context.prefetching_factory is not None
+        return not (self.spec.no_local or self._is_temporary) and self._context.prefetching_factory is not None
 
     def _open_prefetching_slot(self, mode: int) -> PrefetchingSlot | None:
         try:
@@ -375,6 +376,8 @@ class PollingReceiver(Receiver):
                 return session.createSharedConsumer(source, spec.name, selector)
             case "shared_durable":
                 return session.createSharedDurableConsumer(source, spec.name, selector)
+        if self._is_temporary:
+            return session.createConsumer(source, selector) if selector else session.createConsumer(source)
         return self._context.profile.open_consumer(session, source, spec.destination, selector)
 
     def _arrival(self, received: Received, tag: object = None, *, settled: bool = False) -> Arrival:

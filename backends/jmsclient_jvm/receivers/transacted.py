@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import jpype
@@ -142,6 +143,9 @@ class TransactedReceiver(PollingReceiver):
     def _close_neglected_consumers(self) -> None:
         if self._should_close(Occasion.NEGLECT, self._slot):
             self._drop_consumer()
+
+    def _create_consumer(self, session: Any) -> Any:
+        return self._slot.open_handle(partial(super()._create_consumer, session))
 
     def _may_have_consumer(self) -> bool:
         ties = self.ties

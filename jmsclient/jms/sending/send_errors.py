@@ -35,5 +35,10 @@ def is_permanent(error: BaseException) -> bool:
     return _caused_by(error, ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)
 
 
+def is_unclassified(error: BaseException) -> bool:
+    """Return whether the provider raised an error of unknown meaning, although its connection works."""
+    return type(error.__cause__ if isinstance(error, SendError) else error) is JmsClientError
+
+
 def _caused_by(error: BaseException | None, *types: type[Exception]) -> bool:
     return error is not None and (isinstance(error, types) or _caused_by(error.__cause__, *types))

@@ -14,10 +14,11 @@ from typing import Any
 from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, display_name
-from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
+from jmsclient.errors import DestinationPausedError, JmsClientError, SendError, TransactionRolledBackError
 from jmsclient.instrumentation import instruments
+from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.jms.sending.outgoing import MessageIds, build_content
-from jmsclient.jms.sending.send_errors import is_outage, is_permanent
+from jmsclient.jms.sending.send_errors import is_outage, is_permanent, is_unclassified
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
@@ -25,7 +26,7 @@ from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Sender
-from jmsclient.transport.replies import dropping_late_replies, reply_destination
+from jmsclient.transport.replies import concerns_temporary, dropping_late_replies, reply_destination
 from jmsclient.trigger.delivery import PendingMessage
 from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
@@ -117,7 +118,7 @@ class Publisher:
         """Send the call's messages on a transacted session. Errors of `Sender.send` propagate.
 
         Raises:
-            TransactionRolledBackError: The broker is unavailable.
+            TransactionRolledBackError: The broker is unavailable, or has raised an unclassified error.
             RolledBackError: The broker refused the sends of only some received messages of a batch. Those messages fail, and the
                 others are redelivered.
         """
@@ -130,22 +131,36 @@ class Publisher:
                         span.inject(part.contents)
                     self._send_when_resumed(senders, part, call)
             except JmsClientError as error:
-                refused = self._find_refused(senders, part) if len(items) > 1 and is_permanent(error) else {}
+                if is_unclassified(error) and not _fails_message(error):
+                    self._delay_rollback(call, max(item.arrival.delivery_count for item in items))
+                    raise TransactionRolledBackError(f"to {display_name(part.destination)}: {error}") from error
+                refused = self._find_refused(senders, part) if len(items) > 1 and _fails_message(error) else {}
                 if refused is not None and len(refused) in (0, len(items)):
                     raise
                 call.message_errors = {**call.message_errors, **(refused or {})}
                 raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
+
+    def _delay_rollback(self, call: CallRecord, delivery_count: int) -> None:
+        """Wait with the transaction open, because a JMS provider redelivers its messages as soon as it is rolled back."""
+        end = self._clock.monotonic() + delay_after_failures(max(delivery_count, 1) + 1)
+        while call.state is SENDING and (remaining := end - self._clock.monotonic()) > 0:
+            self._clock.wakeup().wait(min(remaining, FIRST_RETRY_DELAY))
 
     def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
         """Send in a transaction, and retry while the destination is paused.
 
         The transaction stays open during the pause, because each rollback would count against the delivery limit.
         """
-        delay = 0.0
+        delay, contents = 0.0, part.contents
         while True:
             try:
-                return _send_in_transaction(senders, part.destination, part.contents)
-            except DestinationPausedError as error:  # nothing was sent
+                with self.watch.attempt(part.destination.address) if delay else nullcontext():
+                    return _send_in_transaction(senders, part.destination, contents)
+            except (DestinationPausedError, SendError) as error:
+                if isinstance(error, SendError):
+                    if not isinstance(error.__cause__, DestinationPausedError):
+                        raise
+                    contents = contents[len(error.confirmed) :]
                 if call.state is not SENDING:  # the trigger is stopping, and has marked the call as failed
                     raise
                 if not delay:
@@ -164,7 +179,7 @@ class Publisher:
             try:
                 senders.send(part.destination, [message.content for message in messages], self._clock.deadline(ATTEMPT_TIMEOUT))
             except JmsClientError as error:
-                if not is_permanent(error):
+                if not _fails_message(error):
                     return refused or None
                 refused[token] = error
         return refused
@@ -263,11 +278,16 @@ def _unsendable(sender: Sender, part: PublicationPart) -> dict[str, JmsClientErr
     return refused
 
 
+def _fails_message(error: JmsClientError) -> bool:
+    """Return whether a redelivery would not help a transacted send. A temporary destination that fails has probably gone."""
+    return is_permanent(error) or (is_unclassified(error) and concerns_temporary(error))
+
+
 def _send_in_transaction(senders: SenderCache, destination: Destination, contents: Sequence[PlainContent]) -> None:
     try:
         with dropping_late_replies(destination):
             senders.send(destination, contents)
     except JmsClientError as error:
-        if is_outage(error):
+        if is_outage(error) and not is_unclassified(error):
             raise TransactionRolledBackError(f"to {display_name(destination)}: {error}") from error
         raise

@@ -180,3 +180,25 @@ def test_depth_is_curdepth_or_else_counted(request, monkeypatch, reported, depth
 def test_unknown_character_set_is_named_with_its_remedy(session):
     with pytest.raises(JmsClientError, match=r"^Java lacks the character set 1027; check that CCSID"):
         session.create_producer("queue:///ORDERS?CCSID=1027").send("text")
+
+
+@pytest.mark.parametrize(
+    ("ccsid", "data", "text"),
+    [
+        (819, "Zoë".encode(), "Zoë"),
+        (819, b"Zo\xeb", "Zoë"),
+        (500, "Zoë!".encode("cp500"), "Zoë!"),
+        (1047, b"\xad\xf1\xbd", "[1]"),
+        (1148, b"\xf5\x9f", "5€"),
+    ],
+)
+def test_text_without_a_format_is_read_by_its_ccsid(manager, ccsid, data, text):
+    put("NAMES", data, Format=" " * 8, CodedCharSetId=ccsid)
+    worker, handled = Worker(f"{URL}&poll_interval=0.05"), []
+
+    @worker.trigger("NAMES")
+    def greet(name: str):
+        handled.append(name)
+
+    with worker:
+        assert wait_until(lambda: handled) == [text]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient import Delivery, Message, Worker
+from jmsclient import AcknowledgeMode, Delivery, Message, Worker
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
@@ -61,3 +61,29 @@ def test_request_without_rfh2_accepts_its_shortened_correlation_id(connection, s
 
     session.create_consumer("HOST", listener=answer)
     assert connection.request("HOST?targetClient=1", "tea", timeout=30).body == "450"
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+def test_cached_senders_give_way_at_maxhands(manager, transacted):
+    manager.maxHandles.set(3)
+    worker, queues = Worker(URL), [f"REPLY.{number}" for number in range(15)]
+
+    @worker.trigger("PRICES", transacted=transacted)
+    def quote(article: str, delivery: Delivery) -> None:
+        delivery.reply("450")
+
+    for queue in queues * 2:
+        put("PRICES", "tea", ReplyToQ=queue)
+    with worker:
+        wait_until(lambda: all(manager.depth(queue) == 2 for queue in queues))
+
+
+def test_producers_give_way_to_a_consumer_at_maxhands(manager, connection):
+    manager.maxHandles.set(2)
+    put("ANSWERS", "450")
+    with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+        for queue in "AB":
+            session.create_producer(queue).send("tea")
+        assert session.create_consumer("ANSWERS").receive(30).body == "450"
+        session.commit()
+    assert (manager.depth("A"), manager.depth("B")) == (1, 1)

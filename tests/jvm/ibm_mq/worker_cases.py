@@ -1,5 +1,6 @@
 """A worker on the IBM MQ double."""
 
+import jpype
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Message, MessageKind, Retry, TransientError, Worker, connect
@@ -77,3 +78,49 @@ def test_consumers_of_one_transaction_keep_the_order_if_timed_receives_are_overt
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         consumer, _ = map(session.create_consumer, ("ORDERS", "IDLE"))
         assert [consumer.receive(30).text for _ in texts] == texts
+
+
+@pytest.mark.parametrize("settings", [{}, {"concurrency": 4}, {"concurrency": 4, "transacted": True}], ids=str)
+def test_standby_takes_over_a_noshare_queue(manager, session, settings):
+    manager.noShare.add("SOLE")
+    handled, producer = [], session.create_producer("SOLE")
+
+    def create(role):
+        worker = Worker(URL)
+
+        @worker.trigger("SOLE", **settings)
+        def book(order: str):
+            handled.append((role, order))
+
+        return worker
+
+    with create("active") as active:
+        producer.send_many(map(str, range(20)))
+        wait_until(lambda: len(handled) == 20)
+        with create("standby") as standby:
+            producer.send_many(map(str, range(20, 30)))
+            wait_until(lambda: len(handled) == 30)
+            assert standby.triggers["SOLE"].running
+            active.stop()
+            producer.send("30")
+            wait_until(lambda: len(handled) == 31)
+    assert sorted(int(order) for _, order in handled) == list(range(31))
+    assert handled[-1] == ("standby", "30")
+
+
+def test_idle_sessions_keep_no_committed_messages_on_the_heap(manager):
+    worker = Worker(URL)
+
+    @worker.trigger("LARGE", concurrency=8)
+    def book(order: str):
+        pass
+
+    def kept():
+        jpype.java.lang.System.gc()
+        return sum(not reference.refersTo(None) for reference in manager.received)
+
+    for _ in range(40):
+        put("LARGE", "tea")
+    with worker:
+        wait_until(lambda: worker.triggers["LARGE"].counters["completed"] == 40)
+        wait_until(lambda: kept() == 0)

@@ -75,7 +75,7 @@ def test_late_reply_does_not_fail_its_request(name, transacted, has_replied):
 def test_refused_send_fails_only_its_own_message(name, caplog, transacted, prefix):
     worker = Worker(URL, history="memory:")
 
-    @worker.trigger(name, transacted=transacted, max_deliveries=3, error_destination=f"{name}.failed")
+    @worker.trigger(name, transacted=transacted, error_destination=f"{name}.failed")
     def forward(target: str, delivery: Delivery):
         delivery.send(target, "invoice")
 
@@ -85,6 +85,7 @@ def test_refused_send_fails_only_its_own_message(name, caplog, transacted, prefi
         session = connection.create_session()
         assert session.create_consumer(f"{name}.out").receive(TIMEOUT).body == "invoice"
         assert session.create_consumer(f"{name}.failed").receive(TIMEOUT).body == f"{prefix}.{name}"
+        assert worker.triggers[name].counters["failed"] == 1
     assert "reconnecting" not in caplog.text
 
 

@@ -1,9 +1,15 @@
 import java.lang.reflect.*;
 import java.util.Hashtable;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicInteger;
 import javax.jms.*;
 import javax.naming.*;
 import org.apache.activemq.ActiveMQConnectionFactory;
+import org.apache.activemq.command.ActiveMQDestination;
 import org.apache.activemq.command.ActiveMQQueue;
+import org.apache.activemq.command.ActiveMQTopic;
 
 /** Imitates WebLogic's documented thread-bound security and JMS extensions on an in-process ActiveMQ broker. */
 public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
@@ -14,11 +20,38 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
         void setTimeToDeliver(long milliseconds);
     }
 
+    /** WebLogic is reported to have one class for all destinations. The name getter of the wrong kind returns null. */
+    public static class AnyDestination extends ActiveMQQueue implements TemporaryQueue, TemporaryTopic {
+        final ActiveMQDestination real;
+
+        AnyDestination(ActiveMQDestination real) {
+            super(real.getPhysicalName());
+            this.real = real;
+        }
+
+        public boolean isQueue() { return real.isQueue(); }
+        public String getQueueName() { return isQueue() ? getPhysicalName() : null; }
+        public String getTopicName() { return isQueue() ? null : getPhysicalName(); }
+        public void delete() throws JMSException { ((org.apache.activemq.command.ActiveMQTempDestination) real).delete(); }
+    }
+
+    /** JNDI names that are missing. Every other name below jms/ is a queue, or a topic if it ends in "Topic". */
+    public static final Set<String> unbound = ConcurrentHashMap.newKeySet();
+    /** The addresses of queues that refuse consumers for good. */
+    public static final Set<String> deleted = ConcurrentHashMap.newKeySet();
+    /** The exception that a send throws, by the message's text. */
+    public static final Map<String, JMSException> sendErrors = new ConcurrentHashMap<>();
+    /** Texts whose next receive takes the message into its transaction, and then throws. */
+    public static final Set<String> failingReceives = ConcurrentHashMap.newKeySet();
+    public static final AtomicInteger consumers = new AtomicInteger();
+    public static volatile boolean lacksReconnectPolicy;
+    /** The listener of the newest connection. */
+    private static volatile ExceptionListener listener;
     public static volatile String reconnectPolicy;
     public static volatile int anonymousCalls;
     /** Consumers of the queues whose names contain this text cannot be opened. */
     public static volatile String unreachable = "none";
-    private static final java.util.concurrent.atomic.AtomicInteger balanced = new java.util.concurrent.atomic.AtomicInteger();
+    private static final AtomicInteger balanced = new AtomicInteger();
     private static final ThreadLocal<Integer> contexts = ThreadLocal.withInitial(() -> 0);
 
     public Context getInitialContext(Hashtable<?, ?> environment) throws NamingException {
@@ -30,11 +63,22 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                 return null;
             }
             String name = (String) arguments[0];
-            if (name.startsWith("jms/")) return new ActiveMQQueue("Module!" + name.substring(4));
+            if (name.startsWith("jms/") && !unbound.contains(name)) {
+                String own = "Module!" + name.substring(4);
+                return new AnyDestination(name.endsWith("Topic") ? new ActiveMQTopic(own) : new ActiveMQQueue(own));
+            }
             if (!name.equals("weblogic.jms.ConnectionFactory")) throw new NameNotFoundException(name);
             String url = "vm://test?broker.persistent=false&broker.useJmx=false&jms.prefetchPolicy.queuePrefetch=0";
             return proxy(ConnectionFactory.class, new Guard(new ActiveMQConnectionFactory(url)));
         });
+    }
+
+    public static void breakNewestConnection() {
+        listener.onException(new JMSException("the server has gone"));
+    }
+
+    private static String text(Object message) throws JMSException {
+        return message instanceof TextMessage text ? "" + text.getText() : "";
     }
 
     private static Object proxy(Class<?> type, InvocationHandler handler) {
@@ -51,8 +95,15 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
 
         public Object invoke(Object self, Method method, Object[] arguments) throws Throwable {
             if (contexts.get() <= 0) anonymousCalls++;
+            if (arguments != null && arguments[0] instanceof AnyDestination any) arguments[0] = any.real;
             switch (method.getName()) {
-                case "setReconnectPolicy": reconnectPolicy = (String) arguments[0]; return null;
+                case "setReconnectPolicy":
+                    if (lacksReconnectPolicy) throw new UnsupportedOperationException();
+                    reconnectPolicy = (String) arguments[0];
+                    return null;
+                case "setExceptionListener":
+                    if (arguments[0] != null) listener = (ExceptionListener) arguments[0];
+                    break;
                 case "getUnitOfOrder": return unit;
                 case "setUnitOfOrder": unit = arguments[0]; return null;
                 case "setTimeToDeliver": delay = arguments[0]; return null;
@@ -60,15 +111,22 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                     if (!arguments[0].toString().contains("!")) throw new InvalidDestinationException("expected Server/Module!Queue");
                     break;
                 case "createConsumer":
+                    consumers.incrementAndGet();
+                    if (deleted.contains(arguments[0].toString())) throw new InvalidDestinationException("the queue was deleted");
                     if (arguments[0].toString().contains(unreachable)) throw new JMSException("the server is unreachable");
                     if (arguments[0].toString().endsWith("!Balanced")) {  // a distributed queue binds each consumer to one member
                         arguments[0] = new ActiveMQQueue("Module!" + balanced.getAndIncrement() % 3 + "@Balanced");
                     }
                     break;
-                case "send": ((Message) arguments[0]).setStringProperty("sentWith", unit + " " + delay);
+                case "send":
+                    JMSException refusal = sendErrors.get(text(arguments[0]));
+                    if (refusal != null) throw refusal;
+                    ((Message) arguments[0]).setStringProperty("sentWith", unit + " " + delay);
             }
             try {
                 Object result = method.invoke(target, arguments);
+                if (result instanceof ActiveMQDestination destination) return new AnyDestination(destination);
+                if (method.getName().startsWith("receive") && failingReceives.remove(text(result))) throw new JMSException("cannot read");
                 Class<?> type = method.getReturnType();
                 boolean guarded = type.getSimpleName().matches("Connection|Session|MessageProducer|MessageConsumer");
                 return guarded ? proxy(type, new Guard(result)) : result;

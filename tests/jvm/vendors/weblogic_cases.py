@@ -1,12 +1,23 @@
 """The WebLogic profile against `WebLogicStandIn.java`. No code of Oracle's runs, and no socket is opened."""
 
+import time
 from collections import Counter
+from contextlib import suppress
 
 import jpype
 import pytest
 
-from jmsclient import ConfigurationError, InvalidDestinationError, Worker, connect, events
-from jmsclient.destination import Queue
+from jmsclient import (
+    ConfigurationError,
+    Delivery,
+    DestinationPausedError,
+    InvalidDestinationError,
+    TransientError,
+    Worker,
+    connect,
+    events,
+)
+from jmsclient.destination import Queue, Topic
 from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.trigger.state.work_item import history_id
@@ -130,3 +141,178 @@ def test_consumer_rotates_between_unlisted_queue_members(session):
         session.create_producer(f"Module!{member}@Balanced").send(member)
     consumer = session.create_consumer("Module!Balanced")
     assert sorted(consumer.receive(30).body for _ in range(3)) == ["0", "1", "2"]
+
+
+@pytest.fixture
+def server(connection):
+    stand_in = jpype.JClass("WebLogicStandIn")
+    yield stand_in
+    stand_in.sendErrors.clear()
+    stand_in.unbound.clear()
+    stand_in.lacksReconnectPolicy = False
+
+
+@pytest.fixture
+def name():
+    return f"jms/Q{time.monotonic_ns()}"
+
+
+def refuse(server, body, kind, text="refused"):
+    server.sendErrors.put(body, jpype.JClass(f"javax.jms.{kind}")(text))
+
+
+def take(session, queue, count):
+    with session.create_consumer(queue) as consumer:
+        return [consumer.receive(30).body for _ in range(count)]
+
+
+def invoicing(name, **settings):
+    """Return a worker that sends a note and an invoice for each order, and the list of its handler's start times."""
+    worker, runs = Worker(URL, history="memory:"), []
+
+    @worker.trigger(name, error_destination=f"{name}Failed", **settings)
+    def book(order: str, delivery: Delivery):
+        runs.append(time.monotonic())
+        delivery.send(f"{name}Out", f"note {order}")
+        delivery.send(f"{name}Out", f"invoice {order}")
+
+    return worker, runs
+
+
+def test_reply_topic_stays_a_topic(session, name):
+    session.create_producer(name).send("question", reply_to=Topic("jms/AnswerTopic"))
+    assert session.create_consumer(name).receive(30).reply_to == Topic("Module!AnswerTopic")
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+def test_refused_send_to_an_ordinary_queue_is_no_late_reply(server, connection, session, name, transacted):
+    refuse(server, "note tea", "InvalidDestinationException", "Module!paused was not found")
+    connection.send(name, "tea")
+    with invoicing(name, transacted=transacted)[0]:
+        assert take(session, f"{name}Failed", 1) == ["tea"]
+
+
+@pytest.mark.parametrize(
+    ("is_temporary", "kind", "failed"),
+    [(True, "InvalidDestinationException", 0), (False, "InvalidDestinationException", 1), (True, "JMSException", 1)],
+)
+@pytest.mark.parametrize("history", [None, "memory:"])
+def test_refused_transacted_reply_affects_only_its_request(server, session, name, is_temporary, kind, failed, history):
+    worker, answers = Worker(URL, history=history), session.create_temporary_queue() if is_temporary else f"{name}Out"
+
+    @worker.trigger(name, transacted=True, error_destination=f"{name}Failed")
+    def quote(article: str, delivery: Delivery):
+        delivery.reply(f"price of {article}")
+
+    refuse(server, "price of tea", kind)
+    session.create_producer(name).send("tea", reply_to=answers)
+    session.create_producer(name).send("coffee", reply_to=f"{name}Other")
+    with worker:
+        assert take(session, f"{name}Other", 1) == ["price of coffee"]
+        assert take(session, f"{name}Failed", failed) == ["tea"] * failed
+        assert bool(worker.triggers[name].counters["failed"]) == failed
+
+
+@pytest.mark.parametrize("settings", [{}, {"concurrency": 4}, {"transacted": True}], ids=str)
+def test_failed_receive_of_a_member_is_rolled_back(server, session, name, settings):
+    fill(session, name.removeprefix("jms/"), "ab", 1)
+    server.failingReceives.add("b")
+    with invoicing(name, **settings)[0]:
+        assert sorted(take(session, f"{name}Out", 4)) == ["invoice a", "invoice b", "note a", "note b"]
+    assert not server.failingReceives
+
+
+def test_trigger_waits_for_its_unbound_name(server, connection, session, name, caplog):
+    connection.send(name, "tea")
+    with (worker := invoicing(name)[0]):
+        take(session, f"{name}Out", 2)
+        server.unbound.add(name)
+        server.breakNewestConnection()
+        wait_until(lambda: "no longer bound" in caplog.text)
+        wait_until(lambda: f"consumer of {name}" in str(worker._run.problems()))
+        server.unbound.clear()
+        connection.send(name, "coffee")
+        assert take(session, f"{name}Out", 1) == ["note coffee"]
+        trigger = worker.triggers[name]
+    assert trigger.state == "disabled"
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+@pytest.mark.parametrize("cause", ["is paused", "no longer bound"])
+def test_send_waits_for_a_passing_state(server, connection, session, name, transacted, cause):
+    worker, runs = invoicing(name, transacted=transacted)
+    connection.send(name, "tea")
+    with worker:
+        take(session, f"{name}Out", 2)
+        if cause == "is paused":
+            refuse(server, "invoice coffee", "IllegalStateException", "the queue is paused for production")
+        else:
+            refuse(server, "invoice coffee", "InvalidDestinationException")
+            server.unbound.add(f"{name}Out")
+        with pytest.raises(DestinationPausedError, match=cause):
+            connection.send(f"{name}Out", "invoice coffee")
+        connection.send(name, "coffee")
+        wait_until(lambda: (stall := worker.triggers[name].standstills["send"]) and cause in stall.cause)
+        server.sendErrors.clear()
+        server.unbound.clear()
+        assert take(session, f"{name}Out", 2) == ["note coffee", "invoice coffee"]
+    assert len(runs) == 2
+
+
+def test_unclassified_send_error_delays_each_redelivery(server, connection, session, name):
+    refuse(server, "note tea", "JMSException")
+    connection.send(name, "tea")
+    worker, runs = invoicing(name, transacted=True, max_deliveries=4)
+    with worker:
+        assert take(session, f"{name}Failed", 1) == ["tea"]
+    assert len(runs) == 4
+    assert runs[-1] - runs[0] >= 0.1 + 0.2 + 0.4
+
+
+def test_retried_step_of_a_unit_of_order_is_not_overtaken(session, name):
+    worker, done = Worker(URL, history="memory:"), []
+
+    @worker.trigger(Topic(f"{name}Topic"), subscription="steps", concurrency=4, retry=1, error_destination="jms/Unused")
+    def apply(step: str, delivery: Delivery):
+        if (step, delivery.attempt) == ("0", 1):
+            raise TransientError("not yet", retry_after=0.3)
+        done.append(step)
+
+    with worker:
+        for step in "012":
+            session.create_producer(Topic(f"{name}Topic")).send(step, properties={"JMS_BEA_UnitOfOrder": "Ada"})
+        wait_until(lambda: len(done) == 3)
+    assert done == list("012")
+
+
+def test_only_a_partitioned_topic_gets_a_warning(session, caplog):
+    session.create_consumer(Topic("jms/PlainTopic"))
+    assert "partitioned" not in caplog.text
+    helper().startMember("jms/PriceTopic", "a")
+    session.create_consumer(Topic("jms/PriceTopic"))
+    assert "subscribe to each member (now a@jms/PriceTopic)" in caplog.text
+
+
+def test_consumer_is_kept_between_messages(server, session, name):
+    session.create_producer(name).send_many(map(str, range(40)))
+    before, (worker, runs) = server.consumers.get(), invoicing(name)
+    with worker:
+        wait_until(lambda: len(runs) == 40)
+    assert server.consumers.get() - before < 20
+
+
+def test_client_without_a_reconnect_policy_connects(server, session, name):
+    server.lacksReconnectPolicy = True
+    with connect(URL) as connection:
+        connection.send(name, "tea")
+    assert take(session, name, 1) == ["tea"]
+
+
+def test_trigger_that_an_error_has_ended_is_failed(server, name):
+    worker = invoicing(name)[0]
+    with suppress(InvalidDestinationError), worker:
+        trigger = worker.triggers[name]
+        server.deleted.add(name.replace("jms/", "queue://Module!"))
+        server.breakNewestConnection()
+        wait_until(lambda: trigger.error)
+    assert trigger.state == "failed"

@@ -40,6 +40,7 @@ public class JMSDestinationAvailabilityHelper {
     }
 
     private static DestinationDetail member(String name, String server) {
-        return new Detail(server + "@" + name, DestinationDetail.DESTINATION_TYPE_DD_QUEUE);
+        int type = name.endsWith("Topic") ? DestinationDetail.DESTINATION_TYPE_PARTITIONED_DT : DestinationDetail.DESTINATION_TYPE_DD_QUEUE;
+        return new Detail(server + "@" + name, type);
     }
 }

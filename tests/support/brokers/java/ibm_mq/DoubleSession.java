@@ -13,7 +13,9 @@ import org.apache.activemq.artemis.selector.impl.SelectorParser;
 public class DoubleSession {
     private static final AtomicLong temporaries = new AtomicLong();
     private static final Set<Consumer> subscribers = ConcurrentHashMap.newKeySet();
+    private static final Map<String, Consumer> soleConsumers = new ConcurrentHashMap<>();
 
+    private final Set<Object> handles = ConcurrentHashMap.newKeySet();
     private final IbmMqDouble.DoubleConnection connection;
     private final boolean isTransacted;
     private final Deque<Runnable> onCommit = new ArrayDeque<>(), onRollback = new ArrayDeque<>();  // guarded by this
@@ -56,7 +58,7 @@ public class DoubleSession {
     }
 
     public MessageProducer createProducer(Destination target) throws JMSException {
-        return Partial.of(MessageProducer.class, new Producer(open(target)));
+        return Partial.of(MessageProducer.class, withHandle(new Producer(open(target))));
     }
 
     public MessageConsumer createConsumer(Destination source) throws JMSException { return createConsumer(source, null); }
@@ -64,7 +66,11 @@ public class DoubleSession {
 
     public MessageConsumer createConsumer(Destination source, String selector, boolean noLocal) throws JMSException {
         IbmMqDouble.opens.incrementAndGet();
-        Consumer consumer = new Consumer(IbmMqDouble.lastSource = open(source), selector);
+        Consumer consumer = withHandle(new Consumer(IbmMqDouble.lastSource = open(source), selector));
+        if (IbmMqDouble.noShare.contains(name(source)) && soleConsumers.putIfAbsent(name(source), consumer) != null) {
+            handles.remove(consumer);
+            throw IbmMqDouble.failure(2042, "cannot open " + name(source));
+        }
         if (source instanceof Topic) subscribers.add(consumer);
         return Partial.of(MessageConsumer.class, consumer);
     }
@@ -95,8 +101,15 @@ public class DoubleSession {
         isClosed = true;
         finish(onRollback);
         subscribers.removeIf(consumer -> consumer.session() == this);
+        soleConsumers.values().removeAll(handles);
         connection.sessions.remove(this);
         IbmMqDouble.openSessions.decrementAndGet();
+    }
+
+    private <T> T withHandle(T owner) throws JMSException {
+        if (handles.size() >= IbmMqDouble.maxHandles.get()) throw IbmMqDouble.failure(2017, "no handle is available");
+        handles.add(owner);
+        return owner;
     }
 
     private void finish(Deque<Runnable> actions) {
@@ -158,7 +171,7 @@ public class DoubleSession {
             }
         }
 
-        public void close() {}
+        public void close() { handles.remove(this); }
     }
 
     /** A consumer or browser. */
@@ -216,6 +229,8 @@ public class DoubleSession {
         public void close() throws InterruptedException {
             isStopped = true;
             subscribers.remove(this);
+            handles.remove(this);
+            soleConsumers.values().remove(this);
             if (dispatcher != null) dispatcher.join();
         }
 
@@ -228,7 +243,9 @@ public class DoubleSession {
                     checkLength(stored);
                     if (!messages.remove(stored)) continue;
                     if (isTransacted) onRollback.addFirst(() -> backOut(stored));
-                    return MqCodec.read(stored, source);
+                    Message message = MqCodec.read(stored, source);
+                    IbmMqDouble.received.add(new java.lang.ref.WeakReference<>(message));
+                    return message;
                 }
                 return null;
             }

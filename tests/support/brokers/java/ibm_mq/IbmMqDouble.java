@@ -26,6 +26,10 @@ public class IbmMqDouble extends MQConnectionFactory {
     public static final Set<String> getDisabled = ConcurrentHashMap.newKeySet(), putDisabled = ConcurrentHashMap.newKeySet();
     /** The channel's limits: a further session gives 2537, and a longer message 2010. */
     public static final AtomicInteger maxSessions = new AtomicInteger(Integer.MAX_VALUE), maxLength = new AtomicInteger(Integer.MAX_VALUE);
+    /** Queues with NOSHARE, on which a second open consumer gives 2042. */
+    public static final Set<String> noShare = ConcurrentHashMap.newKeySet();
+    /** MAXHANDS: a session's further producer or consumer gives 2017. */
+    public static final AtomicInteger maxHandles = new AtomicInteger(Integer.MAX_VALUE);
     /** The number of coming commits that are backed out instead (2003). */
     public static final AtomicInteger failingCommits = new AtomicInteger();
     /**
@@ -36,6 +40,8 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     public static final AtomicInteger connects = new AtomicInteger(), openSessions = new AtomicInteger(), peakSessions = new AtomicInteger();
     public static final AtomicInteger opens = new AtomicInteger(), gets = new AtomicInteger(), commits = new AtomicInteger();
+    /** The received Java messages, which show what the client keeps on the heap. */
+    public static final Deque<java.lang.ref.WeakReference<Message>> received = new ConcurrentLinkedDeque<>();
     /** If set, any login but an empty user with this password gives 2035. */
     public static volatile String token;
     /** The topic string of the last `createTopic`. */
@@ -90,8 +96,9 @@ public class IbmMqDouble extends MQConnectionFactory {
     /** Empties the queues and turns the switches off. */
     public static void reset() {
         queues.values().forEach(Deque::clear);
-        List.of(missing, forbidden, getDisabled, putDisabled).forEach(Set::clear);
-        List.of(maxSessions, maxLength).forEach(limit -> limit.set(Integer.MAX_VALUE));
+        List.of(missing, forbidden, getDisabled, putDisabled, noShare).forEach(Set::clear);
+        List.of(maxSessions, maxLength, maxHandles).forEach(limit -> limit.set(Integer.MAX_VALUE));
+        received.clear();
         failingCommits.set(0);
         transitTime.set(0);
         peakSessions.set(openSessions.get());

@@ -1,0 +1,28 @@
+"""Reads text that a program put on IBM MQ without a Format. It arrives as bytes, with its CCSID in a property."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from jmsclient.message.text_codec import decode_text
+
+charset_decoders: set[Callable[[bytes, str], str | None]] = set()
+"""The decoders that backends add, because Python lacks most EBCDIC charsets. Each returns None if it cannot decode the bytes."""
+
+
+def unformatted_charset(properties: Mapping[str, Any]) -> str | None:
+    """Return the charset of an IBM MQ message without a Format, or None if it is UTF-8 or the message is of another kind."""
+    charset = str(properties.get("JMS_IBM_Character_Set") or "UTF-8")
+    return None if charset in ("UTF-8", "1208") or str(properties.get("JMS_IBM_Format") or "").strip() else charset
+
+
+def decode_by_ccsid(data: bytes, charset: str) -> str:
+    """Decode a body, given a CCSID or Java's name for it. Raises MessageFormatError."""
+    for decode in charset_decoders.copy():
+        if (text := decode(data, charset)) is not None:
+            return text
+    if number := re.fullmatch(r"(?:x-)?(?:IBM-?)?0*([0-9]{1,5})", charset):
+        charset = f"cp{number[1]:0>3}"
+    return decode_text(data, f"text/plain; charset={charset}", None)
