@@ -33,6 +33,7 @@ def declared(encoding):
     "message",
     [
         *(Message(declared(name).encode(name)) for name in ("UTF-8", "ISO-8859-1", "UTF-16", "UTF-32", "IBM500", "GB18030")),
+        *(Message(declared(name).encode(codec)) for name, codec in (("IBM01140", "cp1140"), ("IBM00858", "cp858"))),
         Message(declared("UTF-16")),
         Message("\ufeff\n" + declared("ISO-8859-1")),
         Message(declared("ISO-8859-1").encode(), content_type="text/xml; charset=utf-8"),
