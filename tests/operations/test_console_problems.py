@@ -44,3 +44,15 @@ def test_problems_that_vanish_with_their_source_are_unchecked(change, queues, un
     before, overview = find_problems(OVERVIEW, [QUEUE]), OVERVIEW | change
     assert {problem.key for problem in before} - {problem.key for problem in find_problems(overview, queues)} == unchecked
     assert {problem.key for problem in before if problem.source not in checked_sources(overview, queues)} == unchecked
+
+
+@pytest.mark.parametrize(
+    ("reason", "keys"), [("history_unavailable", [SUSPENDED]), ("retry_failure", ["health:history:t", SUSPENDED])]
+)
+def test_history_outage_is_one_problem_per_trigger_with_its_cause(reason, keys):
+    worker = WORKER | {"heard": 50.0, "problems": [{"kind": "history", "trigger": "t", "cause": "disk full", "seconds": 20.0}]}
+    overview = OVERVIEW | {"workers": [worker], "triggers": [TRIGGER | {"reason": reason}]}
+    problems = [problem for problem in find_problems(overview, []) if problem.about == "trigger:t"]
+    assert [problem.key for problem in problems] == keys
+    assert "disk full" in problems[0].text
+    assert problems[0].since == 30.0

@@ -63,10 +63,13 @@ class Problem:
 def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     """Return all problems, errors first. `destinations` holds the rows of all sampled destinations."""
     problems = [*_server_problems(overview), *_from("workers", _worker_problems(overview))]
-    problems += _from("triggers", _health_problems(overview))
+    health = _health_problems(overview)
+    suspended = [trigger["key"] for trigger in overview["triggers"] if trigger["reason"] == "history_unavailable"]
+    outages = {key: health.pop(f"health:history:{key}", None) for key in suspended}  # each is shown as its suspension's cause
+    problems += _from("triggers", health.values())
     for trigger in overview["triggers"]:
         sources = [item for item in destinations if item["name"] in trigger["destinations"]]
-        problems += _from("triggers", _state_problems(trigger))
+        problems += _from("triggers", _state_problems(trigger, outages.get(trigger["key"])))
         problems += _from("triggers", _long_run_problems(trigger, sources, overview["at"]))
     problems += _message_problems(overview)
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
@@ -155,7 +158,7 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
         yield Problem("died", "look", f"{pluralize(len(dead), 'worker')} died in the last ten minutes", text, since=last["heard"])
 
 
-def _health_problems(overview: Json) -> Iterable[Problem]:
+def _health_problems(overview: Json) -> dict[str, Problem]:
     """Return the problems for which the workers' health checks fail. A problem of several workers is listed once."""
     problems: dict[str, Problem] = {}
     for worker in (row for row in overview["workers"] if row["state"] == "alive"):
@@ -166,10 +169,10 @@ def _health_problems(overview: Json) -> Iterable[Problem]:
             since = worker["heard"] - item["seconds"] if item["seconds"] else None
             text = f"Worker {worker['name']} reports: {cause}."
             problems.setdefault(key, Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since))
-    return problems.values()
+    return problems
 
 
-def _state_problems(trigger: Json) -> Iterator[Problem]:
+def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
     state, reason, row_key = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
     key, resume = f"state:{row_key}", {"act": "resume_trigger", "on": [trigger["key"]]}
     title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {state}"
@@ -178,7 +181,9 @@ def _state_problems(trigger: Json) -> Iterator[Problem]:
     if state == "failed":
         yield Problem(key, "wrong", title, f"{reason}. Restart the worker.", about=row_key)
     elif reason == "history_unavailable":
-        yield Problem(key, "wrong", title, "Its history is not responding. It resumes automatically.", about=row_key)
+        cause, since = (f" {outage.text}", outage.since) if outage else ("", None)
+        text = f"Its history is not responding. It resumes automatically.{cause}"
+        yield Problem(key, "wrong", title, text, about=row_key, since=since)
     elif reason == "retry_failure":
         yield Problem(
             key, "wrong", title, "Its messages keep failing. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
