@@ -98,6 +98,12 @@ class Trace:
         ):
             self._steps.append(TraceStep(time=sent, source=source, event="sent", details={"message_id": message_id}))
 
+    def add_send_time(self, message: Message, timestamp: object, source: str) -> None:
+        """Add a message's "sent" step, except for a dead letter that got a new id and timestamp, as through a Java client."""
+        properties = properties_of(message)
+        if properties.get(ORIGINAL_ID) in (None, message.message_id) or not DeadLetterRecord.read(properties).reason:
+            self.add_sent(timestamp, source, message.message_id)
+
     def query_broker(self, connection: Connection, destinations: Iterable[Destination], limit: int | None = None) -> None:
         """Add a step for each copy of the message on these destinations.
 
@@ -151,7 +157,7 @@ class Trace:
         properties: Mapping[str, Any] = {}
         if message is not None:
             self.message, properties = message, properties_of(message)
-            self.add_sent(message.timestamp, "broker", message.message_id)
+            self.add_send_time(message, message.timestamp, "broker")
         self.names.update(str(properties[name]) for name in _ID_PROPERTIES if properties.get(name) not in (None, ""))
         record = DeadLetterRecord.read(properties)
         if record.trigger:

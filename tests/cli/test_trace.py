@@ -146,3 +146,14 @@ def test_trace_finds_a_waiting_message_on_artemis(jmsclient: CommandLine, artemi
     for name in (str(id_), queue):
         steps = trace(jmsclient, name, "--url", artemis_url)
         assert [(step["what"], step["where"]) for step in steps] == [("sent", None), ("is visible", f"queue:///{queue}")]
+
+
+@pytest.mark.parametrize(
+    ("original_id", "reason", "is_shown"), [("ID:1", "no_id", False), ("ID:2", "no_id", True), ("ID:1", None, True)]
+)
+def test_timestamp_of_a_dead_letter_with_a_new_id_is_not_its_send_time(jmsclient, tmp_path, original_id, reason, is_shown):
+    properties = {"JMS_jmsclient_original_id": original_id} | ({"JMS_jmsclient_reason": reason} if reason else {})
+    record = {"message_id": "ID:2", "timestamp": 1e9, "kind": "TEXT", "body": "bad", "properties": properties}
+    (tmp_path / "saved.jsonl").write_text(json.dumps(record))
+    assert jmsclient("send", "DLQ", "saved.jsonl", "--saved", *URL).returncode == 0
+    assert any("sent" in step.values() for step in trace(jmsclient, original_id, *URL)) == is_shown

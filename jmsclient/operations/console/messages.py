@@ -161,7 +161,7 @@ class MessageViews:
         message = message or trace.message
         content = message and self._contents.details(message)
         if message and content:
-            trace.add_sent(content["sent"], "the message", message.message_id)
+            trace.add_send_time(message, content["sent"], "the message")
         steps = trace.steps
         if key.kind == REFUSED:  # the message's timestamp is the time at which it was stored
             steps = [
