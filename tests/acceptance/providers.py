@@ -50,6 +50,8 @@ EXCEPTIONS = {
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
     # JMS can create an ObjectMessage only from a deserialised object, and jmsclient lets Java deserialise nothing.
     "a parked or saved ObjectMessage is sent as a BytesMessage": ("openmq", "wildfly", *STAND_INS),
+    # The stand-in raises ActiveMQ's errors, which WebLogic's profile does not know.
+    "late requests are parked or dead-lettered, because jmsclient does not know the provider's error": ("weblogic",),
     # Qpid JMS has no public call that returns those bytes.
     "needs a client that exposes an ObjectMessage's bytes": ("qpid_jms",),
     "except an ObjectMessage, whose bytes the client hides": ("qpid_jms",),

@@ -28,6 +28,7 @@ def connection(url):
 
 
 def make_acceptance(folder, *arguments):
+    (folder / "pytest.py").write_text("raise ImportError")  # the command does not install the test tools
     command = ["make", "-s", "-f", ROOT / "Makefile", "acceptance", "JVM_STAMP=", f"BIN={os.path.dirname(sys.executable)}"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "MAKEFLAGS": ""}
     return subprocess.run([*command, *arguments], cwd=folder, env=environment, capture_output=True, text=True, check=False)
