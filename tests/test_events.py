@@ -68,6 +68,7 @@ def test_library_gets_loggers_only_through_events_module() -> None:
     allowed.add("backends/jmsclient_jvm/client_log.py")  # calls the method of that name in Java
     allowed.add("jmsclient/cli/logs.py")  # applies --log-level to the library's loggers
     allowed.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
+    allowed.add("jmsclient/decoders/java_stream.py")  # keeps message bodies out of another library's debug log
     actual = {
         path.relative_to(root).as_posix()
         for folder in ("jmsclient", "backends")

@@ -47,7 +47,8 @@ def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]
         core = core_of(connection)
         connection.capabilities.check_destination(target)
         session = core.transport.open_session(transacted=False, deadline=core.clock.deadline(core.request_timeout))
-        with closing(SenderCache(session, core.clock)) as senders:
+        senders = SenderCache(session, core.clock)
+        with closing(senders):
 
             def send(copies: list[PlainContent]) -> Iterable[str]:
                 for copy in copies if connection.capabilities.assigns_message_ids else ():

@@ -18,6 +18,7 @@ NOT_ON_MAIN = {
     "backends/jmsclient_embedded/attach/server.py",  # runs on the socket's thread
     "backends/jmsclient_embedded/store/delivery_journal.py",  # `forget` runs on the store's thread
     "backends/jmsclient_embedded/broker/executor.py",  # runs on the broker's thread or other non-main threads
+    "backends/jmsclient_jvm/receivers/concurrent.py",  # `_poll` runs on the receiver's executor
     "jmsclient/history/sql/watchdog.py",  # runs on the watchdog thread
     "jmsclient/supervisor/console.py",  # runs on the HTTP request threads
     "jmsclient/supervisor/slot.py",  # runs on the control socket and console threads

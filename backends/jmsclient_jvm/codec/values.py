@@ -7,7 +7,6 @@ tagged value travels in `WireDetails.java_values`, so that a copy of the message
 from __future__ import annotations
 
 import json
-import logging
 import re
 from array import array
 from base64 import b64decode
@@ -18,6 +17,7 @@ from typing import Any
 import jpype
 
 from jmsclient.errors import MessageFormatError
+from jmsclient.events import logger_of
 from jmsclient.message.conversion import Byte, Float, Int, Short
 from jmsclient_jvm.codec.content import unescape_name
 
@@ -65,7 +65,7 @@ def python_property(tagged: Any, unusual: dict[str, Any], name: str) -> Any:
 
 @lru_cache(maxsize=256)
 def warn_once(text: str) -> None:
-    logging.getLogger("jmsclient.java").warning("%s", text)
+    logger_of("java").warning("%s", text)
 
 
 def json_text(value: object) -> str:
