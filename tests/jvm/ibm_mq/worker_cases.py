@@ -1,11 +1,16 @@
 """A worker on the IBM MQ double."""
 
+import time
+from types import SimpleNamespace
+
 import jpype
 import pytest
 
-from jmsclient import AcknowledgeMode, Delivery, Message, MessageKind, Retry, TransientError, Worker, connect
+from jmsclient import AcknowledgeMode, Delivery, Message, MessageKind, Queue, Retry, TransientError, Worker, connect
+from jmsclient.jms.connection import core_of
+from jmsclient.transport.contract import ACCEPT, ReceiverSpec
 from tests.jvm.ibm_mq.fixtures import URL, put
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 UNTESTED = "jvm:?factory=IbmMqDouble&profile=none"
 
@@ -124,3 +129,18 @@ def test_idle_sessions_keep_no_committed_messages_on_the_heap(manager):
     with worker:
         wait_until(lambda: worker.triggers["LARGE"].counters["completed"] == 40)
         wait_until(lambda: kept() == 0)
+
+
+def test_flush_does_not_wait_for_the_poll_after_a_commit(manager):
+    arrivals = []
+    sink = SimpleNamespace(delivered=arrivals.extend, recall=None, closed=lambda error: None)
+    put("QUIET", "tea")
+    with connect(f"{URL}&poll_interval={2 * TIMEOUT}") as connection:
+        session = core_of(connection).transport.open_session(transacted=False, deadline=None)
+        receiver = session.open_receiver(ReceiverSpec(destination=Queue("QUIET"), concurrency=4), sink, None)
+        receiver.request(1)
+        receiver.settle(wait_until(lambda: arrivals), ACCEPT)
+        receiver.request(1)
+        session.flush(time.monotonic() + TIMEOUT)
+        manager.breakConnections()  # ends the poll, and would return an uncommitted message
+    assert manager.depth("QUIET") == 0

@@ -1,8 +1,11 @@
 """The WebLogic profile against `WebLogicStandIn.java`. No code of Oracle's runs, and no socket is opened."""
 
+import subprocess
+import sys
 import time
 from collections import Counter
 from contextlib import suppress
+from pathlib import Path
 
 import jpype
 import pytest
@@ -316,3 +319,17 @@ def test_trigger_that_an_error_has_ended_is_failed(server, name):
         server.breakNewestConnection()
         wait_until(lambda: trigger.error)
     assert trigger.state == "failed"
+
+
+def test_program_exits_cleanly_while_java_threads_poll_members():
+    program = """
+from tests.jvm.vendors.weblogic_cases import URL, connect, fill, invoicing, wait_until
+
+fill(connect(URL).create_session(), "Exit", "abc", 20)
+worker, runs = invoicing("jms/Exit", concurrency=8)
+worker.start()
+wait_until(lambda: len(runs) == 60)
+"""
+    root = Path(__file__).parents[3]
+    result = subprocess.run([sys.executable, "-c", program], cwd=root, capture_output=True, text=True, timeout=90, check=False)
+    assert result.returncode == 0, result.stderr
