@@ -127,6 +127,10 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                 Object result = method.invoke(target, arguments);
                 if (result instanceof ActiveMQDestination destination) return new AnyDestination(destination);
                 if (method.getName().startsWith("receive") && failingReceives.remove(text(result))) throw new JMSException("cannot read");
+                // A network delivers an object's bytes without the padding of the sender's buffer.
+                if (result instanceof org.apache.activemq.command.ActiveMQObjectMessage object && object.getContent() != null) {
+                    object.getContent().compact();
+                }
                 Class<?> type = method.getReturnType();
                 boolean guarded = type.getSimpleName().matches("Connection|Session|MessageProducer|MessageConsumer");
                 return guarded ? proxy(type, new Guard(result)) : result;
