@@ -15,8 +15,9 @@ def warn_of_exit_blockers() -> None:
         f"thread {thread.name!r}"
         for thread in threading.enumerate()
         if not thread.daemon and thread not in (threading.main_thread(), threading.current_thread())
-        # An executor's idle thread ends by itself at the exit.
-        if (frame := frames.get(thread.ident or 0)) and frame.f_globals.get("__name__") != "concurrent.futures.thread"
+        if (frame := frames.get(thread.ident or 0))
+        # An executor's idle thread ends by itself at the exit. In `run`, it is busy with a built-in function, which has no frame.
+        if frame.f_globals.get("__name__") != "concurrent.futures.thread" or frame.f_code.co_name == "run"
     ]
     if multiprocessing := sys.modules.get("multiprocessing"):
         names += [f"process {child.name!r}" for child in multiprocessing.active_children()]
