@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +15,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Int
 from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.json_text import parse_json
 from jmsclient.message.typed_bodies import JAVA_STREAM_HEADER
 from jmsclient_jvm.codec.content import (
     BINARY_ID,
@@ -39,7 +39,7 @@ _LITERAL_OR_OWN_NAME = re.compile(rf"'[^']*'|(?<![\w$])({_OWN_PREFIX}[\w$]*)")
 def encode_message(context: JvmContext, session: Any, content: PlainContent) -> Any:
     """Return the Java message for `content`. Raises MessageFormatError or a Java exception."""
     body, content_type = content.body(), None
-    originals = json.loads(content.wire.java_values) if content.wire and content.wire.java_values else {}
+    originals = parse_json(content.wire.java_values) if content.wire and content.wire.java_values else {}
     # Reuse the Java message only with the same vendor, because another vendor's client would deserialize the body.
     if isinstance(body, OpaqueBody) and body.vendor == context.vendor:
         message = body.message
