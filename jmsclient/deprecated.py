@@ -37,6 +37,8 @@ FORWARDERS: dict[str, dict[str, str]] = {
     },
     "jmsclient_embedded.states": {"SHOWN_AS": "jmsclient_embedded.states:STATE_NAMES"},
     "jmsclient_embedded.states.SettlementRule": {"barred": "excluded", "__init__(barred)": "excluded"},
+    # Deprecated names of the JVM backend
+    "jmsclient_jvm.receivers.automatic": {"SettledReceiver": "jmsclient_jvm.receivers.automatic:AutoAcknowledgeReceiver"},
     # Deprecated names of the other root modules and of jmsclient.message
     "jmsclient.destination": {"is_nameable": "jmsclient.destination:is_valid_name"},
     "jmsclient.destination._Temporary": {"made_by": "is_owned_by"},

@@ -25,7 +25,7 @@ from jmsclient.transport.contract import ACCEPT, Receiver, ReceiverSpec, Sender,
 from jmsclient.transport.default_outcome import default_outcome
 from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
 from jmsclient_jvm.errors import AddressFullError, AddressMissingError
-from jmsclient_jvm.receivers.automatic import BrowsingReceiver, ListeningReceiver, SettledReceiver, TopicReceiver
+from jmsclient_jvm.receivers.automatic import AutoAcknowledgeReceiver, BrowsingReceiver, ListeningReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
@@ -82,7 +82,7 @@ class JvmSession(TransportSession):
         if spec.read_ahead and not spec.pre_settled and spec.kind != "topic":
             return ReadAheadReceiver(context, spec, sink)
         if spec.pre_settled or spec.takes_all:
-            return SettledReceiver(context, spec, sink)
+            return AutoAcknowledgeReceiver(context, spec, sink)
         if spec.kind == "topic":
             return TopicReceiver(context, spec, sink)
         if spec.settled_together or spec.kind in ("durable", "shared"):

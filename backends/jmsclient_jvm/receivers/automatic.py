@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import jpype
 
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.errors import JmsClientError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import Received
@@ -18,7 +19,7 @@ from jmsclient_jvm.receivers.ties import ConsumerRefusedError
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 
-class SettledReceiver(PollingReceiver):
+class AutoAcknowledgeReceiver(PollingReceiver):
     """A receiver whose messages are already acknowledged when it delivers them.
 
     It serves `at_most_once` consumers, and read ahead from a non-persistent destination.
@@ -65,7 +66,7 @@ class SettledReceiver(PollingReceiver):
         self.executor.release_thread()
 
 
-class TopicReceiver(SettledReceiver):
+class TopicReceiver(AutoAcknowledgeReceiver):
     """Receives from a non-durable subscription.
 
     Released messages are redelivered from memory, because closing the consumer would discard the subscription's messages.
@@ -97,7 +98,7 @@ class TopicReceiver(SettledReceiver):
         self._push([self._arrival(received, received) for received in batch])
 
 
-class ListeningReceiver(SettledReceiver):
+class ListeningReceiver(AutoAcknowledgeReceiver):
     """Receives through a MessageListener, because IBM's client delivers its read-ahead buffer on close only to a listener.
 
     The listener blocks while there is no demand. A drain closes the consumer and delivers that whole buffer, even beyond demand.
@@ -134,7 +135,7 @@ class ListeningReceiver(SettledReceiver):
         super()._detach()
 
 
-class BrowsingReceiver(SettledReceiver):
+class BrowsingReceiver(AutoAcknowledgeReceiver):
     """Browses a queue's messages without consuming them."""
 
     def open(self) -> None:
@@ -158,3 +159,7 @@ class BrowsingReceiver(SettledReceiver):
         """Close the browser with the error, because an incomplete list would look complete."""
         self._has_more = False
         self._sink.closed(error)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

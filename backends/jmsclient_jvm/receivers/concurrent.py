@@ -22,10 +22,10 @@ from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import MAX_BATCH
-from jmsclient_jvm.receivers.pool import SlotPool
 from jmsclient_jvm.receivers.pump import Pump, TaskResult
 from jmsclient_jvm.receivers.scheduler import Plan, SessionScheduler, Task
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
+from jmsclient_jvm.receivers.slot_pool import SlotPool
 from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 

@@ -13,9 +13,9 @@ from jmsclient.errors import JmsClientError
 from jmsclient.transport.contract import ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.ledger import HOLDING, POLLING
-from jmsclient_jvm.receivers.pool import SlotPool
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.receivers.shared_session import MAX_UNCOMMITTED
+from jmsclient_jvm.receivers.slot_pool import SlotPool
 
 
 class PooledReceiver(SettlingReceiver):

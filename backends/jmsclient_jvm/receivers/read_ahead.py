@@ -26,8 +26,8 @@ from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.base import MAX_BATCH, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
-from jmsclient_jvm.receivers.pool import IDLE_TIMEOUT, SlotPool
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
+from jmsclient_jvm.receivers.slot_pool import IDLE_TIMEOUT, SlotPool
 from jmsclient_jvm.slot import ConsumerSlot
 
 INITIAL_SINGLE_RECEIVES = 16
