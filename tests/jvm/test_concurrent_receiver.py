@@ -133,6 +133,28 @@ def test_receiver_without_demand_gives_up_its_groups_but_not_an_exclusive_queue(
     assert consumers_of(client) == without_demand
 
 
+@pytest.mark.parametrize("max_consumers", [1, 2, 3, 4, 100])
+def test_receiver_without_demand_keeps_a_consumer_on_a_purging_queue(monkeypatch, max_consumers):
+    provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=max_consumers, purges=True)
+    client = Client(provider, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))
+    started = provider.now
+    provider.run_until(lambda: provider.now > started + 5)
+    assert len(provider.consumers) == min(max_consumers, 5)
+    next(as_steps(client.receiver.drain, None))
+    provider.run_until(lambda: provider.now > started + 10 or not provider.consumers)
+    assert provider.consumers
+
+
+def test_receiver_without_demand_gives_up_its_only_consumer_if_the_queue_admits_several(monkeypatch):
+    provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=3)
+    client = Client(provider, max_sessions=1, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))
+    started = provider.now
+    provider.run_until(lambda: provider.now > started + 5)
+    assert consumers_of(client) == 1
+    next(as_steps(client.receiver.drain, None))
+    provider.run_until(lambda: consumers_of(client) == 0)
+
+
 def test_error_during_a_flush_ends_the_connection(monkeypatch):
     provider = FakeProvider(monkeypatch, Random(1), 1, {"commit": 1, "close": 1})
     client = Client(provider, concurrency=8)

@@ -23,9 +23,9 @@ class FakeProvider:
     Like Artemis, it ties each of its `groups` to a consumer, and delivers nothing past a message that waits for its consumer.
     """
 
-    def __init__(self, monkeypatch, random, count, failures, groups=0, max_consumers=math.inf):
+    def __init__(self, monkeypatch, random, count, failures, groups=0, max_consumers=math.inf, purges=False):
         self.groups, self.max_consumers, self.owners = groups, max_consumers, {}
-        self.random, self.failures = random, failures
+        self.random, self.failures, self.purges, self.consumers = random, failures, purges, set()
         self.queue, self.consumed, self.accepted = list(range(count)), [], set()
         self.counts = defaultdict(int)
         self.sessions, self.violations = [], []
@@ -80,9 +80,11 @@ class FakeSession:
         provider.sessions.append(self)
 
     def createConsumer(self, _):
+        self.provider.consumers.add(self)
         return SimpleNamespace(close=self._give_up_groups)
 
     def _give_up_groups(self):
+        self.provider.consumers.discard(self)
         self.provider.owners = {group: owner for group, owner in self.provider.owners.items() if owner is not self}
 
     def receive(self):
@@ -125,7 +127,7 @@ class FakeContext(JvmContext):
     def __init__(self, provider, max_sessions):
         self.provider, self.max_sessions = provider, max_sessions
         self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
-        self.profile.queue_traits = lambda *_: QueueTraits(provider.max_consumers)
+        self.profile.queue_traits = lambda *_: QueueTraits(provider.max_consumers, provider.purges)
         self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
         self.failure, self.pending, self._ended = None, set(), threading.Lock()
         self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100

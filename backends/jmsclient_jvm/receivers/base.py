@@ -292,8 +292,10 @@ class PollingReceiver(Receiver):
             traits = context.profile.queue_traits(session, self._source, self.spec.name, context.connection.getClientID())
         except (jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
             return None
-        if traits is None or not traits.needs_consumer or traits.max_consumers <= self.ties.plan.handlers or self._open_anchor():
+        if traits is None or not traits.needs_consumer or traits.max_consumers == 1:
             return traits
+        if self._open_anchor():
+            return traits._replace(max_consumers=traits.max_consumers - 1)
         return QueueTraits(max_consumers=1)  # such a consumer is never closed
 
     def _open_anchor(self) -> bool:
@@ -305,8 +307,10 @@ class PollingReceiver(Receiver):
         return anchor.consumer is not None
 
     def _close_anchor(self) -> None:
-        if self._anchor is not None:
-            self.executor.post(self._anchor.close)
+        anchor, self._anchor = self._anchor, None
+        if anchor is not None:
+            self.ties.needs_traits = True  # a pool's ties outlast a `disable`, and its next receiver needs an anchor too
+            self.executor.post(anchor.close)
 
     def _should_close(self, occasion: Occasion, slot: Slot) -> bool:
         """Return whether the slot's consumer may keep messages after this occasion, and the broker ties nothing to it."""

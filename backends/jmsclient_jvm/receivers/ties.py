@@ -69,7 +69,7 @@ class ConsumerTies:
         self._keeps_while_holding = self._watches_groups and not prefetches
         self._limit = self._admitted = math.inf
         self._refused_until = self._spread_until = self._received_at = 0.0
-        self._has_warned = False
+        self._has_warned = self._admits_several = False
         self._lock = threading.Lock()  # guards `_holders`
         self._holders: WeakSet[HasConsumer] = WeakSet()
 
@@ -86,7 +86,7 @@ class ConsumerTies:
         if not self.keeps_consumers:
             return is_empty or not self._keeps_while_holding
         if occasion is Occasion.NEGLECT:
-            return is_empty and not (self.is_limited and self.consumers == 1)
+            return is_empty and (self._admits_several or not (self.is_limited and self.consumers == 1))
         return is_empty and occasion is Occasion.REPEATED_FAILURE
 
     def limit(self, now: float) -> float:
@@ -132,7 +132,7 @@ class ConsumerTies:
         """Record the broker's description of the source, or None if the client cannot ask for it."""
         self.needs_traits = False
         if traits is not None:
-            self._keeps_while_holding = False
+            self._keeps_while_holding, self._admits_several = False, traits.max_consumers > 1
             if traits.max_consumers <= self.plan.handlers:  # a higher limit matters only once it is reached
                 self._limit = traits.max_consumers
                 self._keep_within(self._limit)
@@ -160,6 +160,6 @@ class ConsumerTies:
         self.is_limited = self.keeps_consumers = True
         if count < self.plan.handlers:
             self.warn_of_idle_handlers(
-                f"the queue is exclusive or limits its consumers, so this process has {count} instead of {self.plan.handlers}; "
-                "lower concurrency, or change the queue"
+                f"the queue is exclusive or limits its consumers, so this process has at most {count} "
+                f"instead of {self.plan.handlers}; lower concurrency, or change the queue"
             )

@@ -161,15 +161,17 @@ def second_worker_waits_at_the_consumer_limit(stage):
     assert "consumer_limit" in stage.events, "the worker did not say that it runs fewer handlers"
 
 
-@scene
-def running_or_suspended_trigger_keeps_its_queue_from_being_purged(stage):
+def expect_no_purge(stage, *, reopens, **settings):
     queue, runs = special_queue(stage, "a queue that is purged without consumers"), []
 
     def quote(request: str):
         runs.append(request)
 
-    with stage.worker(quote, queue) as worker:
+    with stage.worker(quote, queue, **settings) as worker:
         [trigger] = worker.triggers.values()
+        if reopens:
+            trigger.disable()
+            trigger.enable()
         time.sleep(SEVERAL_POLLS)
         stage.send(*numbers(4), to=queue)
         wait_for_runs(runs, 4)
@@ -179,4 +181,10 @@ def running_or_suspended_trigger_keeps_its_queue_from_being_purged(stage):
         stage.send("4", "5", to=queue)
         trigger.resume()
         wait_for_runs(runs, 6)
-    expect("runs", runs, numbers(6))
+    expect(f"runs with {settings}", sorted(runs) if settings else runs, numbers(6))
+
+
+@scene
+def running_or_suspended_trigger_keeps_its_queue_from_being_purged(stage):
+    expect_no_purge(stage, reopens=False)
+    expect_no_purge(stage, reopens=True, concurrency=2, transacted=True)
