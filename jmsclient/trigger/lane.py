@@ -7,7 +7,7 @@ transaction (TR-62). A lane opens and closes its own session and receiver.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -44,6 +44,8 @@ from jmsclient.trigger.subscription import receiver_spec, transport_for
 
 OPEN_TIMEOUT = 30.0
 CLOSE_TIMEOUT = 5.0
+SHORT_CLOSE_TIMEOUT = 0.1
+"""Replaces `CLOSE_TIMEOUT` once a lane's close has timed out, because a trigger's lanes close one after another."""
 
 
 class Lane:
@@ -73,6 +75,8 @@ class Lane:
         """
         self._clock = clock
         self._group = lane_group
+        self._close_timeout = CLOSE_TIMEOUT
+        self._has_close_timed_out = False
         self._close_error: JmsClientError | None = None
         self._stream: StreamSubscription | None = None
         deadline = clock.deadline(OPEN_TIMEOUT)
@@ -210,13 +214,15 @@ class Lane:
 
         A failure, such as a full disk, is stored in `error` instead of being raised, so that the caller can close everything else.
         """
+        deadline = self._clock.monotonic() + self._close_timeout
         try:
             if self._transaction is not None:
-                self._transaction.close()
+                self._transaction.close(self._close_timeout)
             else:
-                self._session.close(self._clock.monotonic() + CLOSE_TIMEOUT)
+                self._session.close(deadline)
         except JmsClientError as error:
             self._close_error = error
+        self._has_close_timed_out |= self._clock.monotonic() >= deadline
         if self._stream is not None:
             self._stream.release()
 
@@ -237,9 +243,19 @@ class Lane:
 
     def join(self) -> TriggerReport:
         """Wait until the pipeline has stopped, close the session, and return the pipeline's report."""
-        report = self.pipeline.join()
+        report = self.pipeline.join(self._close_timeout)
         self.close_session()
         return report
+
+    @staticmethod
+    def for_closing(lanes: Sequence[Lane]) -> Iterator[Lane]:
+        """Yield each lane for the caller to close. If the broker does not answer one, the later lanes wait only briefly."""
+        is_unresponsive = False
+        for lane in lanes:
+            if is_unresponsive:
+                lane._close_timeout = SHORT_CLOSE_TIMEOUT
+            yield lane
+            is_unresponsive |= lane._has_close_timed_out
 
 
 def _warn_of_endless_redelivery(declaration: Declaration, *, is_stream: bool) -> None:

@@ -508,7 +508,7 @@ class RunningTrigger:
             self._is_closing = True
             self._freeze()
             empty = TriggerReport(trigger=self.declaration.name, finished=0, released=0, discarded=0, unfinished=0)
-            report = TriggerReport.combine([empty, *map(Lane.join, self._all_lanes())])
+            report = TriggerReport.combine([empty, *map(Lane.join, Lane.for_closing(self._all_lanes()))])
         self._publisher.close()
         return report
 
@@ -518,7 +518,7 @@ class RunningTrigger:
             lane.pipeline.detach(grace)
         self._repeat_stop()
         unfinished = [lane for lane in self._lanes if lane.pipeline.wait_until_released()]
-        for lane in self._lanes:
+        for lane in Lane.for_closing(self._lanes):
             if lane in unfinished:
                 lane.close_session()
             else:
@@ -550,6 +550,8 @@ def _log_order_scope(name: str, order_by: str, broker_key: str | None, lanes: Co
             scope = ", and the broker keeps their order across workers"
         elif order_by == GROUP_ID:
             scope += ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"
+        elif broker_key is not None:
+            scope += f", unless they have the same {broker_key}"
     text = f"trigger {display_name(name)!r} keeps messages with the same {key} in order within this worker{scope}"
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)
 

@@ -1,6 +1,7 @@
 """On a provider that behaves like a JMS client, a transacted trigger opens its lanes on demand and closes idle ones (TR-62)."""
 
 import threading
+import time
 from dataclasses import replace
 
 import pytest
@@ -8,7 +9,8 @@ import pytest
 from jmsclient import JmsClientError, Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from jmsclient.trigger import lane_pool, running
+from jmsclient.testing.scripted.session import ScriptedSession
+from jmsclient.trigger import lane, lane_pool, running
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -58,6 +60,28 @@ def test_lanes_scale_with_load_and_keep_their_counters(shop):
         shop.proceed.set()
         wait_until(lambda burst=burst: shop.trigger.counters["completed"] == 10 * burst and shop.lanes == 1)
     assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
+
+
+@pytest.mark.parametrize("halt", [lambda shop: shop.worker.stop(0), lambda shop: shop.trigger.disable(0)], ids=["stop", "disable"])
+def test_only_one_lane_waits_long_for_an_unresponsive_broker(monkeypatch, halt):
+    close, waits = ScriptedSession.close, []
+
+    def close_at_the_deadline(session, deadline):
+        if session.transaction is not None:
+            waits.append(max(0, deadline - time.monotonic()))
+            time.sleep(waits[-1])
+        close(session, None)
+
+    monkeypatch.setattr(lane, "CLOSE_TIMEOUT", 0.2)
+    monkeypatch.setattr(lane, "SHORT_CLOSE_TIMEOUT", 0.01)
+    monkeypatch.setattr(ScriptedSession, "close", close_at_the_deadline)
+    with ScriptedBackend(JMS) as backend, (shop := Shop(backend)).worker:
+        shop.deliver(CONCURRENCY)
+        wait_until(lambda: len(shop.started) == CONCURRENCY)
+        halt(shop)
+        shop.proceed.set()
+    assert len(waits) == CONCURRENCY
+    assert max(waits[1:]) <= 0.01
 
 
 def test_one_idle_lane_stays_open_in_addition_to_the_busy_lanes(shop):

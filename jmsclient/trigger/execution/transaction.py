@@ -310,7 +310,7 @@ class HandlerTransaction:
                 consumer.close(timeout=self._timeout)
         self.failed(error)
 
-    def close(self) -> None:
+    def close(self, timeout: float) -> None:
         """Close the session, which rolls back an open transaction and releases unsettled messages. Idempotent.
 
         Raises:
@@ -318,7 +318,7 @@ class HandlerTransaction:
         """
         self._closed = True
         try:
-            self.session.close(5.0)
+            self.session.close(timeout)
             self._connection.close()
         except JmsClientError:
             self._connection.background.stop()

@@ -280,14 +280,14 @@ class Pipeline:
         parts.shutdown.wait_until_released()
         return bool(parts.in_flight.running or parts.executor.busy) and self.alive
 
-    def join(self) -> TriggerReport:
-        """Wait until the pipeline has stopped."""
+    def join(self, close_timeout: float) -> TriggerReport:
+        """Wait until the pipeline has stopped, and close its receiver."""
         if self._thread.ident is not None:
             self._finished.wait()
             self._finished.wake()  # pass the wakeup on to any other waiting thread
         if not (self._parts.in_flight.running or self._parts.waker.in_handler):
             self._thread.join()
-        return self._parts.shutdown.report()
+        return self._parts.shutdown.report(close_timeout)
 
     def leave_group(self) -> None:
         """Remove this lane from the state that the trigger's lanes share. Call this after `join`."""

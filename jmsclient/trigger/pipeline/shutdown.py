@@ -156,9 +156,9 @@ class Shutdown:
         self.all_released.wait()
         self.all_released.wake()  # pass the wakeup on to any other waiting thread
 
-    def report(self) -> TriggerReport:
+    def report(self, close_timeout: float) -> TriggerReport:
         """Close the receiver if it is still open, and return the stop's report."""
-        self._close_intake()
+        self._close_intake(close_timeout)
         lost = self._settlements.lost - self._lost_before
         return TriggerReport(
             trigger=self._declaration.name,
@@ -364,12 +364,12 @@ class Shutdown:
         self._settlements.settle()
         for item in (*self._claim_batcher.waiting.values(), *self._in_flight.running.values()):
             item.returned = not item.is_taken
-        self._close_intake()
+        self._close_intake(CLOSE_TIMEOUT)
         self._stop_flags.detached = True
         self.all_released.wake()
 
-    def _close_intake(self) -> None:
-        report = self._intake.close(self._clock.monotonic() + CLOSE_TIMEOUT)
+    def _close_intake(self, timeout: float) -> None:
+        report = self._intake.close(self._clock.monotonic() + timeout)
         self._released += report.released
         self._discarded += report.discarded
 

@@ -1,0 +1,32 @@
+"""The line that says at the start how far a trigger keeps its order."""
+
+from dataclasses import replace
+
+import pytest
+
+from jmsclient import Worker
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+
+
+def book(order: str):
+    pass
+
+
+@pytest.mark.rule("TR-71")
+@pytest.mark.parametrize(
+    ("order_property", "order_by", "ending"),
+    [
+        (None, "customer", "other workers may run them concurrently"),
+        ("JMSXGroupID", "customer", "unless they have the same JMSXGroupID"),
+        ("JMSXGroupID", True, "the broker keeps their order across workers"),
+    ],
+)
+def test_log_names_the_order_across_workers(caplog, order_property, order_by, ending):
+    caplog.set_level("INFO", "jmsclient")
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, order_property=order_property)) as backend:
+        worker = Worker(backend.url, history="memory:")
+        worker.trigger("orders", concurrency=2, order_by=order_by)(book)
+        with worker:
+            [line] = [line for line in caplog.messages if "in order" in line]
+    assert line.endswith(ending)
