@@ -91,3 +91,32 @@ def test_change_by_a_resolver_reaches_neither_handler_nor_dead_letter(jms, statu
     send(jms)
     jms.settled()
     assert list(map(fields_of, [*seen, *jms.dead_letters])) == [ORIGINAL]
+
+
+@pytest.mark.parametrize("kind", ["and", "xor", "or"])
+def test_join_handler_sees_the_change_by_middleware_once_per_attempt(jms, kind):
+    class Cents(Middleware):
+        @contextmanager
+        def around_handler(self, call):
+            for message in call.messages:
+                euros = message.body
+                message.clear_body()
+                message.body = euros + "00"
+            yield
+
+    def several(amounts: list[str]) -> None:
+        seen.extend(amounts)
+        raise ConnectionError
+
+    def one(amount: str) -> None:
+        several([amount])
+
+    worker, seen = Worker(history="sqlite:history.db", middleware=[Cents()]), []
+    worker.join(["orders", "payments"], kind, "customer", name="t", retry=RETRY)(several if kind == "and" else one)
+    jms.run(worker)
+    queues = ["orders", "payments"] if kind == "and" else ["orders"]
+    for queue in queues:
+        send(jms, queue)
+    jms.settled()
+    assert seen == ["1700"] * 3 * len(queues)
+    assert list(map(fields_of, jms.dead_letters)) == [ORIGINAL] * len(queues)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, cast
 from urllib.parse import unquote
+from weakref import WeakKeyDictionary
 
 from jmsclient.clock import Seconds
 from jmsclient.destination import Destination, Topic
@@ -70,7 +71,7 @@ def members(entry: Entry | None) -> list[str]:
 class SetContent(Content):
     """Presents a join set as one message, whose id is the activation id and whose body is the list of the members' bodies."""
 
-    __slots__ = ("activation", "kind", "members", "message_id")
+    __slots__ = ("activation", "kind", "member_messages", "members", "message_id")
 
     def __init__(self, activation_id: str, frames: bytes) -> None:
         """Decode the set's messages from `frames`, their stored form. Raises MessageFormatError if they are unreadable."""
@@ -78,6 +79,8 @@ class SetContent(Content):
         self.message_id = activation_id
         self.kind = MessageKind.STREAM
         self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(frames)]
+        # Each attempt has its own `Message` for the set. The attempt's middleware and handler share these messages.
+        self.member_messages: WeakKeyDictionary[Message, list[Message]] = WeakKeyDictionary()
 
     def header(self, name: str) -> Any:
         return None if name == "content_type" else self.members[0].header(name)  # a content type describes only a member's body
@@ -94,7 +97,8 @@ def messages(message: Message) -> Sequence[Message]:
     content = message.content
     if not isinstance(content, SetContent):
         return (message,)
-    return [Message.received(member, message.delivery_count, keeps_origin=False) for member in content.members]
+    delivered = [Message.received(member, message.delivery_count, keeps_origin=False) for member in content.members]
+    return content.member_messages.setdefault(message, delivered)
 
 
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
