@@ -5,6 +5,7 @@ Malformed or hostile content never raises an exception.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -54,6 +55,9 @@ class ContentFormatter:
         body = self._body(message)
         if isinstance(body, str) and is_xml(body) and has_xml_field(body, name, value):
             return True
+        if isinstance(body, str | bytes) and len(body) <= MAX_SEARCHED_LENGTH:
+            with suppress(ValueError, RecursionError):
+                body = json.loads(body, parse_float=str)  # Java producers send JSON without a content type
         sources = (properties_of(message), body)
         return any(
             isinstance(source, Mapping) and name in source and as_text(source[name]).lower() == value.lower() for source in sources
