@@ -187,4 +187,8 @@ def expect_no_purge(stage, *, reopens, **settings):
 @scene
 def running_or_suspended_trigger_keeps_its_queue_from_being_purged(stage):
     expect_no_purge(stage, reopens=False)
+
+
+@scene
+def reopened_trigger_keeps_its_queue_from_being_purged(stage):
     expect_no_purge(stage, reopens=True, concurrency=2, transacted=True)
