@@ -105,6 +105,7 @@ class AmqpSender(Sender):
         if not (product.is_temporary(destination) and (is_reply_queue(destination) or product.reserves_temporary_names)):
             return
         is_invalid = isinstance(error, InvalidDestinationError) or isinstance(error.__cause__, InvalidDestinationError)
+        is_invalid |= "(amqp:resource-deleted" in str(error)  # Broker-J closes the link during the send
         # ActiveMQ Classic reports a missing destination with a general condition, whose description is only the name.
         if is_invalid or str(error.args[0]).endswith((f"amqp:internal-error: {destination.name}", f"(failed: {destination.name})")):
             raise TemporaryQueueGoneError(f"the temporary destination {display_name(destination)} has gone") from error

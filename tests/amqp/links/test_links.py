@@ -35,6 +35,7 @@ from jmsclient.errors import (
 from jmsclient.events import subscribe
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
+from jmsclient.transport.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient_amqp import transport as amqp
 from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, symbol, text, uint
 from tests.support.amqp import transport as tools
@@ -622,6 +623,18 @@ def test_rejection_condition_sets_cause_of_send_error(
     with pytest.raises(SendError) as caught:
         connect(peer.url).send("a")
     assert type(caught.value.__cause__) is (cause or type(None))
+
+
+@pytest.mark.rule("TR-78")
+@pytest.mark.parametrize(("name", "expected"), [("TempQueue1", TemporaryQueueGoneError), ("answers", SendError)])
+def test_reply_whose_queue_is_deleted_during_the_send_is_late_only_if_temporary(peer, connect, name, expected):
+    def delete(conversation, frame):
+        conversation.detach(conversation.links[frame.channel, frame[0]], error("amqp:resource-deleted"))
+
+    peer.product, peer.on[TRANSFER] = "Apache Qpid Broker-J", delete
+    client = connect(peer.url)
+    with pytest.raises(expected):
+        client.send("a", to=reply_destination(Queue(name), client.transport.capabilities))
 
 
 def test_credit_timeout_sends_nothing(peer: Peer, connect: Connect) -> None:
