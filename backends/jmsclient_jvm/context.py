@@ -73,6 +73,8 @@ class JvmContext:
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.synchronous_sends_until = -math.inf
+        self.missing_addresses = 0
+        """The number of commits that have failed because an address was missing."""
         self.refusals: dict[str, tuple[float, JmsClientError]] = {}
         """The expiry and error of each address that failed a commit. The dictionary is replaced, so readers need no lock."""
         self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
@@ -102,7 +104,7 @@ class JvmContext:
         self.profile.secure(factory, endpoint)
         self._check_clear_text(self.profile.plain_hosts(factory, self._parameters))
         self._warn_of_settings(factory)
-        self.prefetches = settings.may_prefetch and self.profile.prefetches(factory)
+        self.prefetches = self.profile.prefetches(factory) if settings.client_prefetch is None else settings.client_prefetch
         self.reserves_groups = self.profile.reserves_groups(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
@@ -209,6 +211,7 @@ class JvmContext:
 
     def remember_refusal(self, error: JmsClientError) -> None:
         """Make transacted sends to the address that failed a commit raise, so that the next attempt fails only their messages."""
+        self.missing_addresses += isinstance(error, AddressMissingError)
         if (address := refused_address(error)) is not None:
             now = self.clock.monotonic()
             current = {name: refusal for name, refusal in self.refusals.items() if refusal[0] > now}

@@ -19,9 +19,11 @@ import jpype
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
+    ConfigurationError,
     ConnectionLostError,
     InvalidDestinationError,
     JmsClientError,
+    MessageFormatError,
     RequestTimeoutError,
     ResourceAllocationError,
     SendError,
@@ -38,6 +40,7 @@ from jmsclient_jvm.slot import Slot
 
 MAX_MESSAGES_PER_CALL = 500
 _UNKNOWN_OUTCOMES = (ConnectionLostError, RequestTimeoutError, TransactionInDoubtError)
+_REFUSALS = (ConfigurationError, MessageFormatError, ResourceAllocationError)
 
 
 class _SendProgress:
@@ -74,6 +77,7 @@ class JvmSender(Sender):
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
         self._destination = destination
+        self._missing_addresses = slot.context.missing_addresses
         self._java_name = java_name(self._target)
         self._is_temporary = is_temporary(slot.context, destination, self._target)
         self._may_override_headers = destination.jndi or bool(destination.properties)
@@ -113,6 +117,10 @@ class JvmSender(Sender):
 
     def _ensure_producer(self) -> None:
         context, slot, session = self._context, self._slot, self._slot.session
+        if self._destination.jndi and self._missing_addresses != context.missing_addresses:
+            # A commit does not tell its senders why it failed, so check whether this name is still bound.
+            slot.close_producer(self)
+            self._target, self._missing_addresses = None, context.missing_addresses
         if self not in slot.producers:
             if self._target is None:
                 self._target = to_java(context, session, self._destination)
@@ -201,8 +209,14 @@ class JvmSender(Sender):
         for count, content in enumerate(progress.messages, 1):
             send = self._prepare(content)
             progress.mark_attempted(count)
-            self._slot.work.has_sends = True
-            progress.receipts.append(send())
+            work = self._slot.work
+            had_sends, work.has_sends = work.has_sends, True
+            try:
+                progress.receipts.append(send())
+            except jpype.JException as exception:
+                # A refused send needs no rollback, which would redeliver a received message that is about to be dead-lettered.
+                work.has_sends = had_sends or not isinstance(self._context.translate(exception), _REFUSALS)
+                raise
 
     def _prepare(self, content: PlainContent) -> Callable[[], Receipt]:
         """Encode a message, and return the function that sends it. An ordinary message takes one Java call."""

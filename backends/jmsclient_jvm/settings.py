@@ -46,7 +46,7 @@ class JvmSettings:
     sessions: int | None
     poll_interval: float | None
     timed_receive: bool
-    may_prefetch: bool
+    client_prefetch: bool | None
     detects_profile: bool
     insecure_plain: bool
 
@@ -70,7 +70,7 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
         sessions=url_parameters.integer("sessions", None, "a positive integer", lambda value: value > 0),
         poll_interval=url_parameters.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
         timed_receive=url_parameters.boolean("timed_receive", default=True),
-        may_prefetch=url_parameters.choice("client_prefetch", default=True, choices={"auto": True, "off": False}),
+        client_prefetch=url_parameters.choice("client_prefetch", default=None, choices={"auto": None, "on": True, "off": False}),
         detects_profile=url_parameters.choice("profile", default=True, choices={"auto": True, "none": False}),
         insecure_plain=url_parameters.boolean("insecure_plain", default=False),
         classpath=expand_classpath(classpath_text(parameters)),

@@ -26,6 +26,8 @@ from jmsclient.errors import (
 from jmsclient.events import frames_of, is_library_only
 from jmsclient.history.entries import State
 from jmsclient.history.failures import is_ended_transaction
+from jmsclient.jms.receiving.failure_tracker import delay_after_failures
+from jmsclient.jms.sending.send_errors import is_backpressure
 from jmsclient.options import TRANSIENT_ERRORS
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.decision import ROLLED_BACK
@@ -292,6 +294,8 @@ class FailurePolicy:
                 "commit_rolled_back", item, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error
             )
             yield from self._disposal.release(item, State.RETRYING, reason=ROLLED_BACK)
+            if is_backpressure(error):  # the broker redelivers at once, which would use up the delivery limit
+                yield Wait(delay_after_failures(max(item.arrival.delivery_count, 1) + 1), interruptible=True)
         # The message is settled only if the commit had begun.
         return FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
 

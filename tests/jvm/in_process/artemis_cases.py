@@ -1,6 +1,7 @@
 """Late replies and a Java program's settings, on the Artemis at JVM_URL."""
 
 import os
+import time
 import uuid
 
 import pytest
@@ -92,3 +93,20 @@ def test_refused_send_fails_only_its_own_message(name, caplog, transacted, prefi
 def test_full_queue_is_reported_as_full(name):
     with connect(URL) as connection, pytest.raises(ResourceAllocationError):
         [connection.send(f"full.{name}", "i" * 40_000) for _ in range(60)]
+
+
+def test_commit_that_a_full_queue_refuses_delays_each_redelivery(name):
+    worker, runs = Worker(f"{URL}&set.producerWindowSize=-1", history="memory:"), []  # without credits, only the commit fails
+
+    @worker.trigger(name, transacted=True, max_deliveries=5, error_destination=f"{name}.failed")
+    def book(order: str, delivery: Delivery):
+        runs.append(time.monotonic())
+        delivery.send(f"full.{name}", "invoice")
+
+    with connect(URL) as connection, worker:
+        with pytest.raises(ResourceAllocationError):
+            [connection.send(f"full.{name}", "i" * 40_000) for _ in range(60)]
+        connection.send(name, "tea")
+        assert connection.create_session().create_consumer(f"{name}.failed").receive(TIMEOUT).body == "tea"
+    assert len(runs) == 5
+    assert runs[4] - runs[3] >= 0.8

@@ -262,6 +262,31 @@ def test_send_waits_for_a_passing_state(server, connection, session, name, trans
     assert len(runs) == 2
 
 
+def test_unbound_name_is_waited_for_if_only_the_commit_fails(server, connection, session, name, monkeypatch):
+    """WildFly reports a removed queue in this way."""
+    worker, runs = Worker(URL, history="memory:"), []
+
+    def commit_sends(profile, java_session):
+        if server.unbound:
+            raise jpype.JClass("javax.jms.JMSException")("errorType=ADDRESS_DOES_NOT_EXIST")
+        java_session.commit()
+
+    @worker.trigger(name, transacted=True, error_destination=f"{name}Failed")
+    def forward(order: str, delivery: Delivery):
+        runs.append(order)
+        if len(runs) == 2:
+            server.unbound.add(f"{name}Out")
+        delivery.send(f"queue:///{name}Out?jndi=true", order)
+
+    monkeypatch.setattr("jmsclient_jvm.profiles.base.Profile.commit_sends", commit_sends)
+    session.create_producer(name).send_many(["tea", "coffee"])
+    with worker:
+        wait_until(lambda: (stall := worker.triggers[name].standstills["send"]) and "no longer bound" in stall.cause)
+        server.unbound.clear()
+        assert take(session, f"{name}Out", 2) == ["tea", "coffee"]
+    assert runs == ["tea", "coffee", "coffee"]
+
+
 def test_unclassified_send_error_delays_each_redelivery(server, connection, session, name):
     refuse(server, "note tea", "JMSException")
     connection.send(name, "tea")
@@ -302,6 +327,30 @@ def test_consumer_is_kept_between_messages(server, session, name):
     with worker:
         wait_until(lambda: len(runs) == 40)
     assert server.consumers.get() - before < 20
+
+
+def test_consumer_is_closed_after_each_message_if_the_url_says_that_it_prefetches(server, session, name):
+    session.create_producer(name).send_many(list("abcdefghijkl"))
+    before = server.consumers.get()
+    with connect(f"{URL}&client_prefetch=on") as connection:
+        assert take(connection.create_session(), name, 12) == list("abcdefghijkl")
+    assert server.consumers.get() - before >= 12
+
+
+@pytest.mark.parametrize("kind", ["InvalidDestinationException", "JMSSecurityException", "ResourceAllocationException"])
+def test_refused_first_send_of_a_transaction_is_dead_lettered_once(server, session, name, kind):
+    refuse(server, "invoice tea", kind)
+    session.create_producer(name).send_many(["tea", "coffee"])
+    worker = Worker(URL)
+
+    @worker.trigger(name, transacted=True, error_destination=f"{name}Failed")
+    def book(order: str, delivery: Delivery):
+        delivery.send(f"{name}Out", f"invoice {order}")
+
+    with worker:
+        assert take(session, f"{name}Out", 1) == ["invoice coffee"]
+    assert [letter.body for letter in session.create_browser(f"{name}Failed")] == ["tea"]
+    assert not list(session.create_browser(name))
 
 
 def test_client_without_a_reconnect_policy_connects(server, session, name):
