@@ -208,8 +208,8 @@ class ArtemisProfile(_ActiveMqProfile):
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
 
     def is_deleted(self, session: Any, target: Any) -> bool:
-        concrete = jpype.JObject(session, session.getClass())  # undoes the cast to the JMS interface
-        return not concrete.getCoreSession().addressQuery(target.getSimpleAddress()).isExists()
+        """Ask for the address's queues, because WildFly reports that a deleted address exists."""
+        return bool(self.acknowledgement_transaction(session).addressQuery(target.getSimpleAddress()).getQueueNames().isEmpty())
 
 
 class OpenWireProfile(_ActiveMqProfile):

@@ -47,6 +47,7 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
         stage.send("late second", reply_to=replies)
         stage.send("coffee", reply_to=stage.output)
         expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
+        expect("reply to a new requester", stage.connection.request(stage.source, "milk", timeout=TIMEOUT).text, "price of milk")
     kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
     expect("other parked or dead-lettered requests", kept - {"late first", "late second"}, set())
     # A transaction may fail once before the worker knows the reason. More runs would end at the broker's delivery limit.

@@ -7,6 +7,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import javax.jms.*;
 import javax.naming.*;
 import org.apache.activemq.ActiveMQConnectionFactory;
+import org.apache.activemq.command.ActiveMQObjectMessage;
 import org.apache.activemq.command.ActiveMQDestination;
 import org.apache.activemq.command.ActiveMQQueue;
 import org.apache.activemq.command.ActiveMQTopic;
@@ -119,6 +120,8 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                     }
                     break;
                 case "send":
+                    // Unlike a network, vm:// would deliver the unused end of the sender's buffer too.
+                    if (arguments[0] instanceof ActiveMQObjectMessage object) object.getContent().compact();
                     JMSException refusal = sendErrors.get(text(arguments[0]));
                     if (refusal != null) throw refusal;
                     ((Message) arguments[0]).setStringProperty("sentWith", unit + " " + delay);
