@@ -172,7 +172,7 @@ class Lane:
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
         )
-        if watchdog is not None and plan.one_per_commit:  # it may wait for this lane's session, which must not delay other lanes
+        if watchdog is not None and plan.pool_role == "spare":  # one watchdog would wait for each busy session in turn
             watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock, stops_at_remove=True)
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)

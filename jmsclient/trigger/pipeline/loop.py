@@ -40,7 +40,7 @@ from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
 from jmsclient.trigger.pipeline.sends import PendingSends
-from jmsclient.trigger.pipeline.shutdown import Shutdown, TriggerReport
+from jmsclient.trigger.pipeline.shutdown import CLOSE_TIMEOUT, Shutdown, TriggerReport
 from jmsclient.trigger.pipeline.suspension import APPLICATION, RETRY_FAILURE, MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.policies.failures import FailurePolicy
@@ -280,7 +280,7 @@ class Pipeline:
         parts.shutdown.wait_until_released()
         return bool(parts.in_flight.running or parts.executor.busy) and self.alive
 
-    def join(self, close_timeout: float) -> TriggerReport:
+    def join(self, close_timeout: float = CLOSE_TIMEOUT) -> TriggerReport:
         """Wait until the pipeline has stopped, and close its receiver."""
         if self._thread.ident is not None:
             self._finished.wait()
