@@ -76,7 +76,7 @@ def test_json_output_includes_headers_and_properties(store: CommandLine) -> None
     message = json.loads(result.stdout)
     assert message["message_id"] + "\n" == sent.stdout
     assert message["timestamp"] == pytest.approx(time.time(), abs=60)
-    assert {name: value for name, value in message.items() if name not in ("message_id", "timestamp")} == {
+    assert {name: value for name, value in message.items() if name not in ("message_id", "timestamp", "envelope")} == {
         "destination": "queue:///orders",
         "expiration": None,
         "delivery_time": None,

@@ -12,7 +12,7 @@ from jmsclient.testing import ManualClock
 from jmsclient_jvm.context import TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
-from jmsclient_jvm.receivers import base, concurrent, pool, settling
+from jmsclient_jvm.receivers import base, concurrent, settling, slot_pool
 from jmsclient_jvm.receivers.pump import TaskResult
 from jmsclient_jvm.session_supply import SessionSupply
 
@@ -35,7 +35,7 @@ class FakeProvider:
         monkeypatch.setattr(
             base.PollingReceiver, "_resolve", lambda receiver, _: vars(receiver).update(_source=None, _selector=None)
         )
-        for module in (base, concurrent, pool, settling):
+        for module in (base, concurrent, slot_pool, settling):
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
 
     def post(self, thread, context, task):

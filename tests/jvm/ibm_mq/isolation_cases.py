@@ -10,7 +10,7 @@ from jmsclient.jms.sending import shared_sessions
 from jmsclient.trigger import lane_pool
 from jmsclient.trigger.execution import threads
 from jmsclient_jvm import executor, session_supply
-from jmsclient_jvm.receivers import pool
+from jmsclient_jvm.receivers import slot_pool
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
@@ -107,7 +107,7 @@ def test_handlers_send_without_backout_at_session_limit(manager, event_names, tr
 
 @pytest.mark.parametrize("transacted", [False, True])
 def test_idle_trigger_yields_sessions_to_busy_trigger_at_limit(manager, monkeypatch, transacted):
-    for module in (pool, lane_pool):
+    for module in (slot_pool, lane_pool):
         monkeypatch.setattr(module, "IDLE_TIMEOUT", 600)
     worker, barrier = Worker(URL), threading.Barrier(7)
     manager.maxSessions.set(manager.openSessions.get() + 10)
@@ -162,7 +162,7 @@ def test_unused_sending_session_is_closed_at_session_limit(manager, monkeypatch,
 
 @pytest.fixture
 def short_idle_timeouts(monkeypatch):
-    for module in (pool, executor, lane_pool, threads, shared_sessions):
+    for module in (slot_pool, executor, lane_pool, threads, shared_sessions):
         monkeypatch.setattr(module, "IDLE_TIMEOUT", 0.2)
 
 

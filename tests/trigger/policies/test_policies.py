@@ -156,7 +156,7 @@ def test_lease_is_renewed_only_until_max_run_time(
             wait_until(lambda: clock.waiters)  # a wait that begins after the advance would end 10 s too late
             clock.advance(10.0)
             wait_until(lambda passed=passed: pipeline._parts.leases.deadlines() in ([], [1000.0 + passed + 10.0]))
-            wait_until(lambda: history.lookup(Q, "1", source="uuid").lease_left > 25)  # a renewal in progress has no deadline either
+            wait_until(lambda: history.lookup(Q, "1", source="uuid").lease_left > 25)  # the renewal may be in progress
         wait_until(lambda: clock.waiters)
         clock.advance(31.0)  # 71 s since the claim, 31 s since the last renewal
         wait_until(lambda: pipeline._parts.leases.deadlines() == [])
