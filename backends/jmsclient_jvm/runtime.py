@@ -87,7 +87,7 @@ def _launch(classpath: Sequence[str]) -> None:
             options.insert(0, "-XX:+UseSerialGC")
         # After each of Java's garbage collections, JPype runs a full one in Python. A larger young generation makes both rarer.
         if not any(word in option for option in given for word in ("-Xm", "HeapSize", "New", "RAM")):
-            options[:0] = ["-Xms64m", "-XX:NewSize=48m"]
+            options[:0] = ["-Xms96m", "-XX:NewSize=80m"]
         options[:0] = ["-Xrs", "-Xms32m", "-XX:-UsePerfData"]  # -Xrs leaves SIGTERM and SIGINT to Python
         options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # suppress the warning if the user has an SLF4J provider too
         jars = [*classpath, READER_JAR, SUPPORT_JAR]
