@@ -9,6 +9,7 @@ from jmsclient.concurrency.waits import as_steps
 from jmsclient.errors import ConnectionLostError
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.receiver import ConsumerPlan
+from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
 from tests.support.fake_jms import FakeContext, FakeProvider, FakePump
 from tests.support.random_cases import tries
@@ -165,3 +166,13 @@ def test_error_during_a_flush_ends_the_connection(monkeypatch):
     with pytest.raises(ConnectionLostError, match="the close failed"):
         flush.wait(None)
     assert provider.queue == [0]
+
+
+def test_many_idle_consumers_poll_rarely_but_end_their_polls_before_a_drain_times_out(monkeypatch):
+    provider = FakeProvider(monkeypatch, Random(1), 0, {})
+    client = Client(provider, concurrency=30, consumers=ConsumerPlan(handlers=30, limit=30, groups="expected"))
+    client.receiver.request(30)
+    provider.run_until(lambda: consumers_of(client) == 30)
+    seconds = client.receiver.ties.poll_milliseconds(100, provider.now + 60) / 1000
+    assert 30 / seconds <= 2 / 0.1, "more than twice the polls of a single consumer"
+    assert seconds < DRAIN_TIMEOUT

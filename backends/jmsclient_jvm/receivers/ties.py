@@ -30,8 +30,8 @@ NEGLECT_TIMEOUT = 2.0
 """Seconds without demand after which a kept consumer gives its groups to other processes."""
 SPREAD_TIMEOUT = 3.0
 """The longest time in seconds for which receiving pauses while every handler gets a consumer."""
-LONGEST_POLL = 1.2
-"""The seconds to which the polls of idle consumers grow. A stop waits for them."""
+LONGEST_POLL = 1.5
+"""The seconds to which the polls of idle consumers grow. A stop waits for them, and should take less than two seconds."""
 
 
 class HasConsumer(Protocol):
@@ -46,7 +46,7 @@ class ConsumerRefusedError(IllegalStateError):
 
 
 class ConsumerTies:
-    """What the broker ties to the consumers of one trigger's source. The receivers of a pool share one instance. Thread-safe.
+    """Decides when one trigger's consumers may open and close. The receivers of a pool share one instance. Thread-safe.
 
     Without `ReceiverSpec.consumers` nothing is ever tied, because an application may need a group's second message before it
     settles the first.
@@ -98,7 +98,7 @@ class ConsumerTies:
         return min(self.plan.handlers, self.limit(now)) if self.has_groups else 1
 
     def is_spreading(self, now: float) -> bool:
-        """Return whether to open the missing sessions before receiving. The first few would otherwise get most groups, for good."""
+        """Return whether to open the missing sessions before receiving. The first few would otherwise get and keep most groups."""
         return now < self._spread_until
 
     def poll_milliseconds(self, usual: int, now: float) -> int:

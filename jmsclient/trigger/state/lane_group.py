@@ -144,7 +144,7 @@ class LaneGroup:
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
     overlap_warning: threading.Lock = field(default_factory=threading.Lock)
-    """The lane that warns of overlapping message groups acquires this lock for good, so that the trigger warns once."""
+    """The lane that warns of overlapping message groups acquires this lock and keeps it, so that the trigger warns once."""
     history_calls: SharedHistoryCalls | None = None
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)
