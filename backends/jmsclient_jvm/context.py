@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -31,13 +30,13 @@ from jmsclient_jvm.errors import (
     SendRefusedAtCommitError,
     describe,
     find_secrets,
-    refused_address,
     standard_error,
     without_secrets,
 )
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.refusals import SendRefusals
 from jmsclient_jvm.runtime import attach_thread, detach_thread
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
@@ -45,10 +44,6 @@ from jmsclient_jvm.tls.warnings import is_first_warning, plain_hosts, warn_of_cl
 
 TRANSACTED, AUTO, CLIENT = 0, 1, 2
 """The JMS session modes."""
-SYNCHRONOUS_SEND_SECONDS = 60.0
-"""Seconds after a refusal for which each send waits for the broker, so that the next refusal fails only its own send."""
-REFUSAL_SECONDS = 10.0
-"""Seconds for which an address that failed a commit counts as refusing. By default, Artemis caches a permission for as long."""
 _client_id_holders: set[JvmContext] = set()
 """The connections of this process that have, or are asking for, a client id."""
 
@@ -72,11 +67,7 @@ class JvmContext:
         self.sessions = SessionSupply(self)
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
-        self.synchronous_sends_until = -math.inf
-        self.missing_addresses = 0
-        """The number of commits that have failed because an address was missing."""
-        self.refusals: dict[str, tuple[float, JmsClientError]] = {}
-        """The expiry and error of each address that failed a commit. The dictionary is replaced, so readers need no lock."""
+        self.refusals = SendRefusals(self.clock)
         self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The `ConsumerTies` that the receivers of each consumer pool share."""
         self.own_temporaries: dict[str, Any] = {}
@@ -197,25 +188,18 @@ class JvmContext:
         """
         translated = self.translate(error)
         if self.profile.is_send_refusal(error):
-            if self.clock.monotonic() >= self.synchronous_sends_until:  # a batch can cause hundreds of reports
+            if not self.refusals.are_expected:  # a batch can cause hundreds of reports
                 emit("connection", "send_refused", f"{self.endpoint} refused a send: {translated}", level=logging.WARNING)
-            self.expect_refusals()
+            self.refusals.expect()
         elif isinstance(translated, DestinationPausedError | MessageTooLargeError | MessageFormatError):
             emit("connection", "receive_failed", f"a consumer of {self.endpoint} is waiting: {translated}", level=logging.WARNING)
         else:
             self.lose(translated)
 
-    def expect_refusals(self) -> None:
-        """Make this connection's sends synchronous for a while."""
-        self.synchronous_sends_until = self.clock.monotonic() + SYNCHRONOUS_SEND_SECONDS
-
-    def remember_refusal(self, error: JmsClientError) -> None:
-        """Make transacted sends to the address that failed a commit raise, so that the next attempt fails only their messages."""
-        self.missing_addresses += isinstance(error, AddressMissingError)
-        if (address := refused_address(error)) is not None:
-            now = self.clock.monotonic()
-            current = {name: refusal for name, refusal in self.refusals.items() if refusal[0] > now}
-            self.refusals = current | {address: (now + REFUSAL_SECONDS, error)}
+    @cached_property
+    def java_writer(self) -> Any:
+        """The `MessageWriter.java` of this connection's senders. It has no state, so they share it."""
+        return jpype.JClass("jmsclient.MessageWriter")(self.api.Message.class_)
 
     @cached_property
     def prefetching_factory(self) -> Any:
@@ -336,7 +320,7 @@ class JvmContext:
         """Translate the exception of a Java call, and end the connection if the connection no longer works."""
         translated = self.translate(error, default)
         if isinstance(translated, SendRefusedAtCommitError | AddressMissingError):
-            self.expect_refusals()
+            self.refusals.expect()
         if isinstance(translated, ConnectionLostError) or (translated is not error and not self.is_alive()):
             self.lose(translated)
             return ConnectionLostError(self.failure or str(translated))

@@ -77,7 +77,7 @@ class JvmSender(Sender):
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
         self._destination = destination
-        self._missing_addresses = slot.context.missing_addresses
+        self._missing_addresses = slot.context.refusals.missing_addresses
         self._java_name = java_name(self._target)
         self._is_temporary = is_temporary(slot.context, destination, self._target)
         self._may_override_headers = destination.jndi or bool(destination.properties)
@@ -117,16 +117,16 @@ class JvmSender(Sender):
 
     def _ensure_producer(self) -> None:
         context, slot, session = self._context, self._slot, self._slot.session
-        if self._destination.jndi and self._missing_addresses != context.missing_addresses:
+        if self._destination.jndi and self._missing_addresses != context.refusals.missing_addresses:
             # A commit does not tell its senders why it failed, so check whether this name is still bound.
             slot.close_producer(self)
-            self._target, self._missing_addresses = None, context.missing_addresses
+            self._target, self._missing_addresses = None, context.refusals.missing_addresses
         if self not in slot.producers:
             if self._target is None:
                 self._target = to_java(context, session, self._destination)
             self._producer = slot.producers[self] = slot.open_handle(partial(session.createProducer, self._target))
             self._delay, self._is_synchronous = 0, False
-        expects_refusals = context.clock.monotonic() < context.synchronous_sends_until
+        expects_refusals = context.refusals.are_expected
         if self._is_temporary and expects_refusals and context.profile.is_deleted(session, self._target):
             raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone")
         is_synchronous = self._is_temporary or expects_refusals
@@ -175,7 +175,7 @@ class JvmSender(Sender):
                 raise
             # Nothing was sent. A synchronous attempt either succeeds or raises the broker's reason.
             progress.mark_attempted(0)
-            self._context.expect_refusals()
+            self._context.refusals.expect()
             self._send_and_commit(progress)
         else:
             progress.receipts = receipts
@@ -203,9 +203,7 @@ class JvmSender(Sender):
 
     def _send_each(self, progress: _SendProgress) -> None:
         self._ensure_producer()
-        expiry, refusal = self._context.refusals.get(self._java_name, (0.0, None))
-        if refusal is not None and self._context.clock.monotonic() < expiry:
-            raise type(refusal)(str(refusal))
+        self._context.refusals.check(self._java_name)
         for count, content in enumerate(progress.messages, 1):
             send = self._prepare(content)
             progress.mark_attempted(count)

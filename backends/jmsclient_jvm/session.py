@@ -119,7 +119,7 @@ class JvmSession(TransportSession):
         except TransactionRolledBackError:
             raise
         except (ConfigurationError, AddressFullError, AddressMissingError) as error:  # Artemis refuses a send only at the commit
-            self._context.remember_refusal(error)
+            self._context.refusals.record(error)
             raise TransactionRolledBackError(f"the broker refused the transaction: {error}") from error
         except JmsClientError as error:
             raise TransactionInDoubtError(f"the commit was not confirmed: {error}") from error

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-import jpype
-
 from jmsclient.destination import parse_destination
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient_jvm.codec.content import BINARY_ID, OpaqueBody, escape_name
@@ -40,7 +38,7 @@ class MessageWriter:
 
     def __init__(self, context: JvmContext) -> None:
         self._context = context
-        self._java = jpype.JClass("jmsclient.MessageWriter")(context.api.Message.class_)
+        self._java = context.java_writer
         profile = context.profile
         self._is_usable = not profile.max_properties and type(profile).prepare_send is Profile.prepare_send
 

@@ -168,19 +168,18 @@ class ArtemisProfile(_ActiveMqProfile):
         return "remove set.reconnectAttempts, and list the hosts as artemis://one,two" if factory.getReconnectAttempts() else None
 
     def acknowledgement_transaction(self, session: Any) -> Any:
-        # Use reflection, because the JMS interface hides `getCoreSession`.
-        return session.getClass().getMethod("getCoreSession").invoke(session)
+        return _core_session(session)
 
     def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
         """Return the broker's count, which includes delayed messages and those that consumers hold."""
-        answer = self.acknowledgement_transaction(session).queueQuery(source.getSimpleAddress())
+        answer = _core_session(session).queueQuery(source.getSimpleAddress())
         if not answer.isExists():
             raise InvalidDestinationError(f"there is no queue {str(source.getQueueName())!r}; check the name")
         return int(answer.getMessageCount())
 
     def queue_traits(self, session: Any, source: Any, subscription: str | None, client_id: Any) -> QueueTraits | None:
         name = source.createQueueNameForSubscription(True, client_id, subscription) if subscription else source.getSimpleAddress()
-        queue = self.acknowledgement_transaction(session).queueQuery(name)
+        queue = _core_session(session).queueQuery(name)
         if not queue.isExists():
             return None
         limit = 1 if queue.isExclusive() else int(queue.getMaxConsumers())
@@ -209,7 +208,7 @@ class ArtemisProfile(_ActiveMqProfile):
 
     def is_deleted(self, session: Any, target: Any) -> bool:
         """Ask for the address's queues, because WildFly reports that a deleted address exists."""
-        return bool(self.acknowledgement_transaction(session).addressQuery(target.getSimpleAddress()).getQueueNames().isEmpty())
+        return bool(_core_session(session).addressQuery(target.getSimpleAddress()).getQueueNames().isEmpty())
 
 
 class OpenWireProfile(_ActiveMqProfile):
@@ -304,6 +303,11 @@ class OpenWireProfile(_ActiveMqProfile):
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
         if milliseconds:
             message.setLongProperty("AMQ_SCHEDULED_DELAY", milliseconds)
+
+
+def _core_session(session: Any) -> Any:
+    """Return the session of Artemis's core API. This takes reflection, because the JMS interface hides `getCoreSession`."""
+    return session.getClass().getMethod("getCoreSession").invoke(session)
 
 
 def _warn_of_unused_host(endpoint: Endpoint, server: str, broker_url: str) -> None:

@@ -276,10 +276,11 @@ class PollingReceiver(Receiver):
         try:
             consumer = self._create_consumer(session)
         except jpype.JException as error:
-            if self.spec.consumers is None or not self._context.profile.is_consumer_limit(str(self._context.translate(error))):
+            reason = str(self._context.translate(error))
+            if self.spec.consumers is None or not self._context.profile.is_consumer_limit(reason):
                 raise
             self.ties.refused(time.monotonic())
-            raise ConsumerRefusedError(str(self._context.translate(error))) from None
+            raise ConsumerRefusedError(reason) from None
         self.ties.opened(holder)
         if self.ties.needs_traits:
             self.ties.set_traits(self._inspect_source(session), time.monotonic())
