@@ -49,6 +49,28 @@ def test_destination_option_reaches_the_broker(name):
         wait_until(lambda: [message.body for message in session.create_browser(name)] == ["460"])
 
 
+@pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"transacted": True}])
+def test_second_worker_keeps_a_purging_queue_that_admits_two_consumers(name, settings):
+    with connect(URL) as connection:  # only a send creates the queue with these options
+        connection.send(f"{name}?vendor.max-consumers=2&vendor.purge-on-no-consumers=true", "purged")
+    first, second, handled = Worker(URL, history="memory:"), Worker(URL, history="memory:"), []
+
+    def quote(article: str):
+        handled.append(article)
+
+    for worker in (first, second):
+        worker.trigger(name, **settings)(quote)
+    with connect(URL) as connection, first, second:
+        for trigger in (first.triggers[name], second.triggers[name]):
+            trigger.suspend()
+            wait_until(lambda trigger=trigger: trigger.state == "suspended")
+        for number in range(10):
+            connection.send(name, str(number))
+        first.stop()
+        second.triggers[name].resume()
+        wait_until(lambda: len(handled) == 10)
+
+
 @pytest.mark.parametrize("has_replied", [False, True])
 @pytest.mark.parametrize("transacted", [False, True])
 def test_late_reply_does_not_fail_its_request(name, transacted, has_replied):
