@@ -552,6 +552,8 @@ def _log_order_scope(name: str, order_by: str, broker_key: str | None, lanes: Co
             scope += ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"
         elif broker_key is not None:
             scope += f", unless they have the same {broker_key}"
+        else:
+            scope += f", unless they have the same {GROUP_ID} and the broker gives each group to one consumer"
     text = f"trigger {display_name(name)!r} keeps messages with the same {key} in order within this worker{scope}"
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)
 

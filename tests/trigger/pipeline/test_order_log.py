@@ -17,7 +17,8 @@ def book(order: str):
 @pytest.mark.parametrize(
     ("order_property", "order_by", "ending"),
     [
-        (None, "customer", "other workers may run them concurrently"),
+        (None, "customer", "unless they have the same JMSXGroupID and the broker gives each group to one consumer"),
+        (None, True, "unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"),
         ("JMSXGroupID", "customer", "unless they have the same JMSXGroupID"),
         ("JMSXGroupID", True, "the broker keeps their order across workers"),
     ],
