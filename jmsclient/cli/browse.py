@@ -9,7 +9,7 @@ from jmsclient.cli.message_format import discard_stdout, format_message, format_
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name, parse_destination
-from jmsclient.errors import MessageFormatError
+from jmsclient.errors import MessageFormatError, printable
 from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import browse_queue, is_missing_queue
 
@@ -25,8 +25,10 @@ _EXIT_FAILURE = 1
 def browse(queue: str, *, url: str | None, selector: str | None, count: int | None, form: str) -> int:
     """Print the messages waiting on QUEUE, in order and one per line, without consuming them.
 
-    Delayed and uncommitted messages, and those held by a consumer, are not shown.
+    Delayed and uncommitted messages, and those held by a consumer, are not shown. If a message cannot be read, the command reports
+    it, continues with the next one, and exits with 1.
     """
+    exit_code = 0
     destination = parse_destination(queue)
     with open_connection(url, "browse") as connection:
         destination = core_of(connection).destination_settings.resolve(destination)
@@ -38,10 +40,11 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
                 try:
                     write_line(format_message(message, form))
                 except MessageFormatError as error:
-                    raise click.ClickException(f"message {message.message_id}: {error}") from error
+                    echo(printable(f"jmsclient: message {message.message_id} is skipped: {error}"), err=True)
+                    exit_code = _EXIT_FAILURE
                 if number == count:
                     break
         except BrokenPipeError:
             discard_stdout()
             return _EXIT_FAILURE
-    return 0
+    return exit_code

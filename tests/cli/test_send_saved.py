@@ -74,6 +74,19 @@ def test_record_of_a_redelivered_message_is_accepted(saved, delivery_count):
     assert saved.send("--saved", text=format_message(message, "json"))[0] == 0
 
 
+def test_browse_saves_the_messages_behind_an_unreadable_one(saved, monkeypatch):
+    def format_readable(message, form):
+        if message.kind is MessageKind.MAP:
+            raise jmsclient.MessageFormatError("the body cannot be read")
+        return format_message(message, form)
+
+    monkeypatch.setattr("jmsclient.cli.browse.format_message", format_readable)
+    assert main(["browse", "source", "--format=json", "--url", saved.url]) == 1
+    output = saved.capsys.readouterr()
+    assert list(map(json.loads, output.out.splitlines())) == [record for record in saved.records if record["kind"] != "MAP"]
+    assert output.err == f"jmsclient: message {saved.records[3]['message_id']} is skipped: the body cannot be read\n"
+
+
 def test_reply_to_can_be_replaced(saved):
     assert "warning" not in saved.send("--saved", "--reply-to", "rehearsal")[1]
     assert {message.reply_to.name for message in saved.browse("target")} == {"rehearsal"}
