@@ -16,6 +16,8 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.transport.redaction import redact
 
+NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits; start the worker that holds the store first"
+
 url_option = click.option(
     "--url", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_URL", help="Broker URL. Default: JMSCLIENT_URL."
 )

@@ -11,12 +11,14 @@ from functools import cache
 
 import click
 
-from jmsclient.cli.connection import checked_url, url_option
+from jmsclient.cli.connection import NON_PERSISTENT_LOSS, checked_url, is_store_owner, url_option
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.saved_messages import is_saved_record
 from jmsclient.cli.send_lines import BatchSender, send_lines
 from jmsclient.cli.send_saved import send_saved
 from jmsclient.errors import ConfigurationError, MessageFormatError
+from jmsclient.jms.connection import core_of
+from jmsclient.jms.sending.outgoing import SendOptions
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
 from jmsclient.message.text_codec import BOM
@@ -152,17 +154,13 @@ def send(
     @contextmanager
     def open_sender() -> Iterator[BatchSender[Message]]:
         with connect(url) as connection:
-            yield (
-                connection.create_session()
-                .create_producer(
-                    target,
-                    persistent=not non_persistent,
-                    priority=priority,
-                    time_to_live=time_to_live,
-                    delivery_delay=delivery_delay,
-                )
-                .send_many
+            producer = connection.create_session().create_producer(
+                target, persistent=not non_persistent, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay
             )
+            resolved = core_of(connection).destination_settings.resolve(target)
+            if is_store_owner(connection) and not SendOptions(resolved, persistent=not non_persistent).persistent:
+                warn(NON_PERSISTENT_LOSS)
+            yield producer.send_many
 
     if lines:
         if count != 1:

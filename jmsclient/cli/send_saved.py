@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cache, partial
 
+from jmsclient.cli.connection import NON_PERSISTENT_LOSS, is_store_owner
 from jmsclient.cli.output import warn
 from jmsclient.cli.saved_messages import read_record
 from jmsclient.cli.send_lines import BatchSender, send_lines
@@ -51,6 +52,8 @@ def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]
         with closing(senders):
 
             def send(copies: list[PlainContent]) -> Iterable[str]:
+                for copy in copies if is_store_owner(connection) else ():
+                    _keep_in_store(copy, target, warn_once)
                 for copy in copies if connection.capabilities.assigns_message_ids else ():
                     keep_identity(copy)
                     if copy.kind is MessageKind.OBJECT:
@@ -61,3 +64,14 @@ def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]
                 return [str(copy.message_id) for copy in copies]
 
             yield send
+
+
+def _keep_in_store(copy: PlainContent, target: Destination, warn_once: Callable[[str], None]) -> None:
+    """Make the copy persistent if the destination allows it, because the embedded broker ends with this command."""
+    if not copy.persistent:
+        copy.persistent = SendOptions(target, persistent=True).persistent
+        warn_once(
+            "non-persistent messages are sent as persistent, because no running process holds the store"
+            if copy.persistent
+            else NON_PERSISTENT_LOSS
+        )

@@ -74,6 +74,21 @@ def test_record_of_a_redelivered_message_is_accepted(saved, delivery_count):
     assert saved.send("--saved", text=format_message(message, "json"))[0] == 0
 
 
+def test_non_persistent_messages_outlast_the_command_that_holds_the_store(saved):
+    with jmsclient.connect(saved.url) as connection:
+        connection.send("prices", "17", persistent=False)
+        record = format_message(next(iter(connection.create_session().create_browser("prices"))), "json")
+    code, errors = saved.send("--saved", text=record)
+    assert (code, errors.count("are sent as persistent")) == (0, 1)
+    assert [message.body for message in saved.browse("target")] == ["17"]
+
+
+@pytest.mark.parametrize("arguments", [["target", "17", "--non-persistent"], ["queue:///target?persistence=NON", "17"]])
+def test_loss_of_non_persistent_messages_is_pointed_out(saved, arguments):
+    assert main(["send", *arguments, "--url", saved.url]) == 0
+    assert "are lost when this command exits" in saved.capsys.readouterr().err
+
+
 def test_browse_saves_the_messages_behind_an_unreadable_one(saved, monkeypatch):
     def format_readable(message, form):
         if message.kind is MessageKind.MAP:
