@@ -42,6 +42,18 @@ def test_missing_statistics_are_unknown_and_hide_no_dead_letter(shop, monkeypatc
     shop.wait_for_problem("1 dead letter since the workers started")
 
 
+def test_search_works_without_the_right_to_browse_the_dead_letters(shop, monkeypatch):
+    def refuse(*arguments):
+        raise ConfigurationError("not authorized")
+
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.peek_messages", refuse)
+    shop.make_in_doubt("order-1")
+    for text in ("order-1", "order-"):
+        found = shop.get("find", q=text)
+        assert [row["id"] for row in found["items"]] == ["order-1"]
+        assert "The dead letters were not searched: not authorized." in found["gaps"]
+
+
 def test_incomplete_list_search_and_retry_say_so(shop, monkeypatch):
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.MAX_LETTERS", 2)
     shop.send("a", "b", "c", fails="key", iban="DE02120300")

@@ -14,7 +14,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import TypeVar
 
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.message.copies import ORIGINAL_ID
@@ -135,7 +135,10 @@ class MessageViews:
             refusals = refusals_by_key(self._deployment).items()
             rows += [self._refused_row(key, refusal) for key, refusal in refusals if self._matches(text, key.id, refusal.message)]
         with trace.querying("The broker"):
-            self.reasons(rescan=self._deployment.connection().capabilities.browse)
+            try:
+                self.reasons(rescan=self._deployment.connection().capabilities.browse)
+            except ConfigurationError as error:  # a missing or forbidden queue must not hide the matches in other places
+                trace.gaps.append(f"The dead letters were not searched: {error}.")
             letters = [item for group in self._letters.groups(wait_for_scan=True) for item in group.letters]
             rows += [
                 _dead_letter_row(item)
