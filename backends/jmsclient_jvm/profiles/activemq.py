@@ -184,12 +184,7 @@ class ArtemisProfile(_ActiveMqProfile):
             return None
         limit = 1 if queue.isExclusive() else int(queue.getMaxConsumers())
         is_deleted_with_messages = queue.isAutoDelete() and queue.getAutoDeleteMessageCount()
-        needs_consumer = bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages)
-        # A trigger could receive on only one of two consumers, and never closes that one. Its extra consumer would just shut out
-        # the second worker, which has to keep the messages when this worker stops.
-        if needs_consumer and limit == 2:
-            limit = 1
-        return QueueTraits(limit if limit > 0 else math.inf, needs_consumer)
+        return QueueTraits(limit if limit > 0 else math.inf, bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages))
 
     def object_message(self, session: Any, serialized: bytes) -> Any:
         message = session.createObjectMessage()

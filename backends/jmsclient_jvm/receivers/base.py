@@ -293,9 +293,10 @@ class PollingReceiver(Receiver):
             traits = context.profile.queue_traits(session, self._source, self.spec.name, context.connection.getClientID())
         except (jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
             return None
-        if traits is None or not traits.needs_consumer or traits.max_consumers == 1:
+        if traits is None or not traits.needs_consumer:
             return traits
-        if self._open_anchor():
+        # With a limit of 2, an anchor would shut out a second worker, which has to keep the messages when this worker stops.
+        if traits.max_consumers > 2 and self._open_anchor():
             return traits._replace(max_consumers=traits.max_consumers - 1)
         return QueueTraits(max_consumers=1)  # such a consumer is never closed
 
