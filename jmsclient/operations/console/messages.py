@@ -46,7 +46,7 @@ MAX_SEARCH_DEPTH = 20_000
 A search also reads at most this many parked messages.
 """
 IN_DOUBT_REASONS = {
-    "abandoned": "The worker stopped while handling this message. It may be partly processed.",
+    "abandoned": "This message's handler or commit was interrupted. It may be partly processed.",
     "redelivered": "The message was redelivered, and no history records the earlier outcome.",
     "history_lost": "The message was redelivered, and the history may have lost its entry.",
     "history_unavailable": "The history was unavailable when the message arrived.",

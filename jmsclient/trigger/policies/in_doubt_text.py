@@ -6,7 +6,7 @@ from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.suggestions import entry_command, trust_command
 
 _CAUSES = {
-    "abandoned": "its worker stopped mid-handler, so it may be partly processed",
+    "abandoned": "its handler or commit was interrupted, so it may be partly processed",
     "redelivered": "it was delivered before and may have been processed",
     "history_lost": "it may have been delivered before, and the history is new or may have lost its entry",
     "history_unavailable": "the history is unavailable",
