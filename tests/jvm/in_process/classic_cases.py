@@ -33,6 +33,7 @@ def broker():
     broker = activemq("broker.BrokerService")()
     broker.setPersistent(False)
     broker.setUseJmx(False)
+    broker.setAdvisorySupport(False)  # with advisories, the broker sometimes accepts a send to a full queue
     broker.getSystemUsage().setSendFailIfNoSpace(True)
     broker.addConnector("tcp://127.0.0.1:0")
     broker.addConnector("amqp://127.0.0.1:0?transport.transformer=jms")
