@@ -161,14 +161,15 @@ class ConsumerSlot(Slot):
         if not self.is_transacted:
             self.work.last_message = reader.last_message
 
-    def close_consumer(self) -> None:
+    def close_consumer(self, successor: Callable[[], Any] = lambda: None) -> None:
         """Close the consumer, unless the session is in CLIENT mode and has unsettled messages, which some providers would then
-        release.
+        release. `successor` is called first, and returns the consumer that the slot has afterwards.
         """
         with self.lock:
             if self.consumer is not None and (self.is_transacted or self.work.is_empty):
-                consumer, self.consumer = self.consumer, None
-                self.context.close_consumer(consumer)
+                consumer, self.consumer = self.consumer, successor()
+                if consumer is not self.consumer:
+                    self.context.close_consumer(consumer)
 
     def reset(self) -> None:
         with self.lock:

@@ -22,6 +22,8 @@ from jmsclient.transport.contract import Arrival
 
 ASSUMED_MESSAGE_SIZE = 65536
 """The message size in bytes that is assumed until a message arrives. It limits the size of the first request."""
+EXPIRED = float("-inf")
+"""The `expires_at` of a message that its trigger has to dead-letter as expired."""
 _size, _persistent = attrgetter("size"), attrgetter("persistent")
 
 
@@ -287,6 +289,13 @@ class Buffer:
         self.expired += len(expired)
         self._update_refill_mark()
         return taken, expired
+
+    def check_out_expired(self, arrivals: Iterable[Arrival]) -> None:
+        """Mark expired messages of `take` as `EXPIRED`, and count them as taken after all."""
+        for arrival in arrivals:
+            arrival.expires_at, self.checked_out[id(arrival)] = EXPIRED, arrival
+            self.expired -= 1
+        self._update_refill_mark()
 
     def put_back(self, arrivals: Iterable[Arrival]) -> None:
         """Return messages to the head of the queue in the given order, and count them as undelivered."""

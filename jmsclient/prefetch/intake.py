@@ -81,6 +81,9 @@ class Intake:
         self.queue = self.buffer.queue
         self.pacer: ConsumerPacer | None = None
         """Limits the requests of a consumer whose broker counts returned messages. Set it before `start`."""
+        self.dead_letters_expired = False
+        """Whether `take` also returns the expired messages that the broker cannot take back, marked as `EXPIRED`."""
+        self._is_suspended = False
         self.demand_unknown = False
         self.closed_error: Exception | None = None
         self.idle = on_demand
@@ -155,6 +158,8 @@ class Intake:
                 self.records_hand_over = self._get_records_hand_over()
         if lost and broker_counts_on_send:
             self._on_lost(lost)
+        if self._is_suspended and current is not None:
+            current.set_suspended(True)
         self.top_up()
         self._on_arrival()
 
@@ -166,6 +171,12 @@ class Intake:
     def stop(self) -> None:
         """Stop requesting messages. Those already requested may still arrive (RA-12)."""
         self._running = False
+
+    def set_suspended(self, is_suspended: bool) -> None:
+        """Pass a change of `Receiver.set_suspended` to the receiver, also after each reconnect."""
+        was_suspended, self._is_suspended = self._is_suspended, is_suspended
+        if was_suspended != is_suspended and (receiver := self._current_receiver) is not None:
+            receiver.set_suspended(is_suspended)
 
     @waits
     def stop_and_drain(self, deadline: float | None) -> WaitSteps[None]:
@@ -427,22 +438,32 @@ class Intake:
             return []
         with self._lock:
             arrivals, expired = self.buffer.take(limit, self._clock.wall())
-        self._finish_take(expired)
-        return arrivals
+        return self._finish_take(arrivals, expired)
 
     def take_selected(self, chosen: Sequence[Arrival]) -> list[Arrival]:
         """Take the `chosen` messages from any position in the buffer. Skip those that have expired or are no longer buffered."""
         with self._lock:
             arrivals, expired = self.buffer.take_selected(chosen, self._clock.wall())
-        self._finish_take(expired)
-        return arrivals
+        return self._finish_take(arrivals, expired)
 
-    def _finish_take(self, expired: Sequence[Arrival]) -> None:
+    def _finish_take(self, arrivals: list[Arrival], expired: Sequence[Arrival]) -> list[Arrival]:
         if expired:
-            settle_all(expired, EXPIRE)
-            self.losses.report("expired", expired)
+            arrivals[:0] = kept = self._expire(expired)
+            self.losses.report("expired", [arrival for arrival in expired if arrival not in kept])
         if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
+        return arrivals
+
+    def _expire(self, expired: Sequence[Arrival]) -> list[Arrival]:
+        """Leave expired messages to the broker. Return those that the owner has to dead-letter instead."""
+        unsettled = [arrival for arrival in expired if not arrival.settled]
+        refused = [arrival for receiver, group in group_by_receiver(unsettled) for arrival in receiver.expire(group)]
+        if not self.dead_letters_expired:
+            settle_all(refused, EXPIRE)
+            return []
+        with self._lock:
+            self.buffer.check_out_expired(refused)
+        return refused
 
     def put_back(self, arrivals: Sequence[Arrival]) -> None:
         """Return unused messages from `take` to the head of the buffer, in order."""
@@ -478,7 +499,7 @@ class Intake:
         """Settle and count a popped message that has expired. It is reported with other losses before the next wait."""
         with self._lock:
             self.buffer.expired += 1
-        settle_all([arrival], EXPIRE)
+        self._expire([arrival])
         self.losses.add("expired", arrival)
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:

@@ -11,7 +11,7 @@ from jmsclient.destination import Destination
 from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.message import Content
 from jmsclient.options import DefaultReadAhead
-from jmsclient.transport.outcomes import ACCEPT, Outcome
+from jmsclient.transport.outcomes import ACCEPT, EXPIRE, Outcome
 
 
 class Arrival:
@@ -294,6 +294,25 @@ class Receiver(ABC):
             arrival: The delivery.
         """
         self.settle((arrival,), ACCEPT)
+
+    def expire(self, arrivals: Sequence[Arrival]) -> Sequence[Arrival]:
+        """Leave messages that have expired in the buffer to the broker. By default, this settles them with EXPIRE.
+
+        Args:
+            arrivals: The deliveries.
+
+        Returns:
+            The deliveries that cannot go back without harm to others. A trigger dead-letters them, and a consumer settles them.
+        """
+        self.settle(arrivals, EXPIRE)
+        return ()
+
+    def set_suspended(self, is_suspended: bool) -> None:  # noqa: B027
+        """Record whether the drained trigger is suspended, so that a cluster should route its messages elsewhere.
+
+        Args:
+            is_suspended: False when the trigger resumes.
+        """
 
     # Not abstract, because most backends need no override.
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027

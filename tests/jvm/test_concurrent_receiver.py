@@ -120,7 +120,7 @@ def test_groups_keep_their_order_across_two_receivers(monkeypatch, seed):
 
 
 @pytest.mark.parametrize(("max_consumers", "while_polling", "without_demand"), [(100, 4, 0), (1, 1, 1)])
-def test_receiver_without_demand_gives_up_its_groups_but_not_an_exclusive_queue(
+def test_suspended_receiver_gives_up_its_groups_but_not_an_exclusive_queue(
     monkeypatch, max_consumers, while_polling, without_demand
 ):
     provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=max_consumers)
@@ -130,40 +130,43 @@ def test_receiver_without_demand_gives_up_its_groups_but_not_an_exclusive_queue(
     assert consumers_of(client) == while_polling
     assert client.receiver.ties.poll_milliseconds(100, provider.now) == 100 * while_polling
     next(as_steps(client.receiver.drain, None))
+    client.receiver.set_suspended(True)
     provider.run_until(lambda: provider.now > started + 10)
     assert consumers_of(client) == without_demand
 
 
-@pytest.mark.parametrize(("max_consumers", "kept"), [(1, 1), (2, 1), (3, 3), (4, 4), (100, 5)])
-def test_receiver_without_demand_keeps_a_consumer_on_a_purging_queue(monkeypatch, max_consumers, kept):
+@pytest.mark.parametrize(("max_consumers", "kept"), [(1, 1), (2, 1), (3, 2), (4, 3), (100, 4)])
+def test_suspended_receiver_keeps_a_consumer_on_a_purging_queue(monkeypatch, max_consumers, kept):
     provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=max_consumers, purges=True)
     client = Client(provider, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))
     started = provider.now
     provider.run_until(lambda: provider.now > started + 5)
     assert len(provider.consumers) == kept
     next(as_steps(client.receiver.drain, None))
+    client.receiver.set_suspended(True)
     provider.run_until(lambda: provider.now > started + 10 or not provider.consumers)
-    assert provider.consumers
+    assert (len(provider.consumers), provider.abandoned) == (1, 0)
 
 
-def test_receiver_without_demand_gives_up_its_only_consumer_if_the_queue_admits_several(monkeypatch):
+def test_suspended_receiver_gives_up_its_only_consumer_if_the_queue_admits_several(monkeypatch):
     provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=3)
     client = Client(provider, max_sessions=1, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))
     started = provider.now
     provider.run_until(lambda: provider.now > started + 5)
     assert consumers_of(client) == 1
     next(as_steps(client.receiver.drain, None))
+    client.receiver.set_suspended(True)
     provider.run_until(lambda: consumers_of(client) == 0)
 
 
 def test_error_during_a_flush_ends_the_connection(monkeypatch):
-    provider = FakeProvider(monkeypatch, Random(1), 1, {"commit": 1, "close": 1})
+    provider = FakeProvider(monkeypatch, Random(1), 1, {"commit": 1, "rollback": 1})
     client = Client(provider, concurrency=8)
     provider.run_until(lambda: client.unsettled)
     client.settle(client.unsettled[0])
     [flush] = client.receiver.pending_settlements()
     client.wait_for([flush])
-    with pytest.raises(ConnectionLostError, match="the close failed"):
+    with pytest.raises(ConnectionLostError, match="the rollback failed"):
         flush.wait(None)
     assert provider.queue == [0]
 

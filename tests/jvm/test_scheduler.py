@@ -100,7 +100,7 @@ class Model:
 
     def close_consumer(self, record):
         record.session.consumer = None
-        self.scheduler.consumer_closed(record)
+        self.scheduler.consumer_changed(record)
 
     def open_session(self, _):
         self.ledger.add(Session(), self.now)
@@ -130,7 +130,9 @@ def test_backlog_is_received_on_several_sessions_and_an_idle_queue_on_one():
 
 def test_empty_poll_frees_the_messages_that_are_reserved_for_busy_consumers():
     model = Model(3)
-    model.request(4)
+    model.request(4, steps=12)
+    assert [arrival.record.session.consumer for arrival in model.unsettled] == ["open"] * 3
+    model.request(0)
     assert [arrival.record.session.consumer for arrival in model.unsettled] == [None] * 3
 
 

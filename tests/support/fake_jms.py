@@ -12,7 +12,7 @@ from jmsclient.testing import ManualClock
 from jmsclient_jvm.context import TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
-from jmsclient_jvm.receivers import base, concurrent, settling, slot_pool
+from jmsclient_jvm.receivers import base, concurrent, pooled, read_ahead, settling, shared_session, slot_pool, transacted
 from jmsclient_jvm.receivers.pump import TaskResult
 from jmsclient_jvm.session_supply import SessionSupply
 
@@ -23,19 +23,20 @@ class FakeProvider:
     Like Artemis, it ties each of its `groups` to a consumer, and delivers nothing past a message that waits for its consumer.
     """
 
-    def __init__(self, monkeypatch, random, count, failures, groups=0, max_consumers=math.inf, purges=False):
-        self.groups, self.max_consumers, self.owners = groups, max_consumers, {}
-        self.random, self.failures, self.purges, self.consumers = random, failures, purges, set()
+    def __init__(self, monkeypatch, random, count, failures, groups=0, max_consumers=math.inf, **traits):
+        self.groups, self.traits, self.owners = groups, QueueTraits(max_consumers, **traits), {}
+        self.random, self.failures, self.consumers = random, failures, set()
+        self.opened = self.abandoned = 0  # the consumers that were created, and the times that the queue lost its last one
+        self.expiration = None
         self.queue, self.consumed, self.accepted = list(range(count)), [], set()
         self.counts = defaultdict(int)
         self.sessions, self.violations = [], []
         self.now, self.threads, self.timers = 1000.0, defaultdict(deque), {}
         monkeypatch.setattr(SerialExecutor, "_enqueue", lambda executor, task: self.post(executor, executor._context, task))
         monkeypatch.setattr(SerialExecutor, "post_later", lambda *arguments: self._post_later(*arguments))
-        monkeypatch.setattr(
-            base.PollingReceiver, "_resolve", lambda receiver, _: vars(receiver).update(_source=None, _selector=None)
-        )
-        for module in (base, concurrent, slot_pool, settling):
+        resolved = {"_source": None, "_selector": None}
+        monkeypatch.setattr(base.PollingReceiver, "_resolve", lambda self, _: vars(self).update(resolved, _decoder=FakeDecoder()))
+        for module in (base, concurrent, pooled, read_ahead, shared_session, slot_pool, settling, transacted):
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
 
     def post(self, thread, context, task):
@@ -69,9 +70,57 @@ class FakeProvider:
             self.step()
         raise AssertionError("the receiver has stalled")
 
+    def run_for(self, seconds):
+        end = self.now + seconds
+        while self.now < end:
+            self.step()
+
     def may_fail(self, operation):
         if self.random.random() < self.failures.get(operation, 0):
             raise JmsClientError(f"the {operation} failed")
+
+
+class FakeConsumer:
+    def __init__(self, session):
+        self.session, self.provider = session, session.provider
+        self.provider.consumers.add(self)
+        self.provider.opened += 1
+        if self.provider.traits.rebalances_groups:
+            self.provider.owners = {}
+
+    def close(self):
+        provider = self.provider
+        provider.abandoned += provider.consumers == {self}
+        provider.consumers.discard(self)
+        provider.owners = {group: owner for group, owner in provider.owners.items() if owner is not self}
+
+    def receive(self):
+        provider = self.provider
+        assert self in provider.consumers
+        if not provider.queue or len(provider.consumers) < provider.traits.consumers_before_dispatch:
+            return None
+        group = f"g{provider.queue[0] % provider.groups}" if provider.groups else None
+        if group and provider.owners.setdefault(group, self) is not self:
+            return None
+        number = provider.queue.pop(0)
+        self.session.held.append(number)
+        provider.counts[number] += 1
+        provider.accepted.discard(number)
+        provider.may_fail("receive")  # the session keeps the message, unseen
+        headers = {"message_id": f"ID:{number}", "expiration": provider.expiration, "persistent": True}
+        return PlainContent(kind="text", body=str(number), properties={"JMSXGroupID": group}, **headers), provider.counts[number]
+
+
+class FakeDecoder:
+    may_have_timed_out, failure, reader = False, None, SimpleNamespace(racedTimeout=False)
+
+    def receive(self, consumer, *_):
+        received = consumer.receive()
+        self.may_have_timed_out |= received is None
+        return received
+
+    def receive_non_persistent(self, consumer, *_, **__):
+        return [received] if (received := self.receive(consumer)) else []
 
 
 class FakeSession:
@@ -79,27 +128,10 @@ class FakeSession:
         self.provider, self.context, self.held = provider, context, []
         provider.sessions.append(self)
 
-    def createConsumer(self, _):
-        self.provider.consumers.add(self)
-        return SimpleNamespace(close=self._give_up_groups)
+    def createConsumer(self, *_):
+        return FakeConsumer(self)
 
-    def _give_up_groups(self):
-        self.provider.consumers.discard(self)
-        self.provider.owners = {group: owner for group, owner in self.provider.owners.items() if owner is not self}
-
-    def receive(self):
-        provider = self.provider
-        if not provider.queue:
-            return None
-        group = f"g{provider.queue[0] % provider.groups}" if provider.groups else None
-        if group and provider.owners.setdefault(group, self) is not self:
-            return None
-        number = provider.queue.pop(0)
-        self.held.append(number)
-        provider.counts[number] += 1
-        provider.accepted.discard(number)
-        provider.may_fail("receive")  # the session keeps the message, unseen
-        return PlainContent(kind="text", body=str(number), properties={"JMSXGroupID": group}), provider.counts[number]
+    createDurableSubscriber = createConsumer
 
     def commit(self):
         provider = self.provider
@@ -109,6 +141,10 @@ class FakeSession:
         self.held = []
 
     def rollback(self):
+        self.provider.may_fail("rollback")
+        self._return_messages()
+
+    def _return_messages(self):
         self.provider.queue = sorted(self.provider.queue + self.held)
         self.held = []
 
@@ -117,8 +153,9 @@ class FakeSession:
         self.end()
 
     def end(self):
-        self.rollback()
-        self._give_up_groups()
+        self._return_messages()
+        for consumer in [consumer for consumer in self.provider.consumers if consumer.session is self]:
+            consumer.close()
         if self in self.provider.sessions:
             self.provider.sessions.remove(self)
 
@@ -127,8 +164,9 @@ class FakeContext(JvmContext):
     def __init__(self, provider, max_sessions):
         self.provider, self.max_sessions = provider, max_sessions
         self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
-        self.profile.queue_traits = lambda *_: QueueTraits(provider.max_consumers, provider.purges)
+        self.profile.queue_traits = lambda *_: provider.traits
         self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
+        self.pool_ties, self.prefetching_factory, self.profile.overfetches_after_timeout = {}, None, True
         self.failure, self.pending, self._ended = None, set(), threading.Lock()
         self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100
 
@@ -145,14 +183,11 @@ class FakePump:
 
     def __init__(self, context, _):
         self._context, self._provider = context, context.provider
-        self._results, self._committed, self._consumers = [], {}, {}
-
-    def attach(self, slot):
-        self._consumers[slot] = slot.consumer
+        self._results, self._committed, self._commits_if_empty = [], {}, {}
 
     def submit(self, tasks, _):
         for task in tasks:
-            assert not task.limit or self._consumers[task.record.session] is task.record.session.consumer
+            self._commits_if_empty[task.record] = task.limit and task.may_commit_empty_poll
             self._provider.post(task.record, self._context, partial(self._commit if task.commits else self._receive, task))
 
     def _commit(self, task):
@@ -169,8 +204,10 @@ class FakePump:
     def _receive(self, task):
         task, messages, failure = self._committed.pop(task.record, task), [], None
         try:
-            while len(messages) < task.limit and (received := task.record.session.session.receive()):
+            while len(messages) < task.limit and (received := task.record.session.consumer.receive()):
                 messages.append(received)
+            if not messages and self._commits_if_empty.pop(task.record):
+                task.record.session.session.commit()
         except JmsClientError as error:
             failure = error
         self._results.append(TaskResult(task, messages, not messages, receive_error=failure))

@@ -42,6 +42,7 @@ public final class MessageReader {
     private static final long MAX_BATCH_NANOSECONDS = 20_000_000, MAX_GROUP_NANOSECONDS = 500_000_000;
     /** The longest wait for the next message of a batch, and of a group, which should not end because the broker is far away. */
     private static final long BATCH_GAP_MILLISECONDS = 1, GROUP_GAP_MILLISECONDS = 10;
+    private static final long TIMER_SLACK_NANOSECONDS = 2_000_000;
 
     /** The messages of the last call. */
     public final List<Object> messages = new ArrayList<>();
@@ -49,6 +50,8 @@ public final class MessageReader {
     public Object message;
     /** The exception that ended the last batch early, or null. */
     public Exception failure;
+    /** Whether the last call ended in a timeout, or got a message that may have been on its way during one. */
+    public boolean racedTimeout;
     /** Whether to report each message's JMSDestination, as text that serves only to tell destinations apart. */
     public boolean readsDestination;
     /** Whether to ask for a binary correlation id if a message has no text id. */
@@ -66,6 +69,8 @@ public final class MessageReader {
     private int bodyBytes;
     private byte[] raw;
     private Object deliveryCount;
+    /** After a timeout, the nanoseconds within which a message arrives that the broker had already sent. Otherwise 0. */
+    private long transitNanoseconds;
 
     /**
      * Takes the provider's Message interface, the prefixes of properties to leave out, and whether a batch may wait briefly
@@ -91,6 +96,7 @@ public final class MessageReader {
 
     /** Returns the consumer's next message, or null after the timeout. A timeout of 0 does not wait. */
     public byte[] receive(Object consumer, long milliseconds) throws Exception {
+        racedTimeout = false;
         Object received = next(consumer, milliseconds, 1);
         return received == null ? null : read(received);
     }
@@ -119,6 +125,7 @@ public final class MessageReader {
     private byte[] receiveMany(Object source, long milliseconds, int limit, BooleanSupplier isLast, String acknowledge,
             long maxGap, long maxNanoseconds) throws Exception {
         failure = null;
+        racedTimeout = false;
         Object received = next(source, milliseconds, limit);
         if (received == null) return null;
         begin();
@@ -150,7 +157,12 @@ public final class MessageReader {
 
     private Object next(Object source, long milliseconds, int wanted) throws Exception {
         if (source instanceof Inbox) return ((Inbox) source).receive(milliseconds, wanted);
-        return milliseconds == 0 ? invoke(receiveNoWait, source) : invoke(receive, source, milliseconds);
+        long start = System.nanoTime();
+        Object received = milliseconds == 0 ? invoke(receiveNoWait, source) : invoke(receive, source, milliseconds);
+        long waited = System.nanoTime() - start, overrun = waited - milliseconds * 1_000_000 + TIMER_SLACK_NANOSECONDS;
+        racedTimeout |= received == null || overrun > 0 || waited < transitNanoseconds;
+        transitNanoseconds = received == null ? overrun : 0;  // an empty poll overruns its timeout by a round trip
+        return received;
     }
 
     private void callChain(String[] names) throws Exception {

@@ -133,9 +133,8 @@ public final class SessionPump {
             }
             failed = RECEIVE_FAILED;
             if (limit > 0) {
-                long timeoutAt = System.nanoTime() + (pollMilliseconds - 1) * 1_000_000;
                 messages = source.reader.receiveGroup(source.consumer, canWait ? pollMilliseconds : 0, limit);
-                if (messages == null || limit > 1 || System.nanoTime() - timeoutAt >= 0) result = TIMED_OUT;
+                if (limit > 1 || source.reader.racedTimeout) result = TIMED_OUT;
                 if (source.reader.failure != null) throw source.reader.failure;
                 if (messages == null && (flags & COMMIT_IF_EMPTY) != 0) commit(source);
                 if (messages == null && !canWait) Thread.sleep(pollMilliseconds);

@@ -184,7 +184,12 @@ class ArtemisProfile(_ActiveMqProfile):
             return None
         limit = 1 if queue.isExclusive() else int(queue.getMaxConsumers())
         is_deleted_with_messages = queue.isAutoDelete() and queue.getAutoDeleteMessageCount()
-        return QueueTraits(limit if limit > 0 else math.inf, bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages))
+        return QueueTraits(
+            max_consumers=limit if limit > 0 else math.inf,
+            purges=bool(queue.isPurgeOnNoConsumers() or is_deleted_with_messages),
+            consumers_before_dispatch=int(queue.getConsumersBeforeDispatch() or 0),
+            rebalances_groups=bool(queue.isGroupRebalance()),
+        )
 
     def object_message(self, session: Any, serialized: bytes) -> Any:
         message = session.createObjectMessage()

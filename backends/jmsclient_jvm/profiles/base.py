@@ -18,8 +18,11 @@ class QueueTraits(NamedTuple):
 
     max_consumers: float
     """The number of consumers that can get messages. It is 1 for an exclusive queue, and infinite if there is no limit."""
-    needs_consumer: bool = False
+    purges: bool = False
     """Whether the broker deletes the messages while there is no consumer."""
+    consumers_before_dispatch: int = 0
+    rebalances_groups: bool = False
+    """Whether each new consumer makes the broker assign all message groups again."""
 
 
 class Profile:
@@ -58,6 +61,8 @@ class Profile:
     """Whether the client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
     """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
+    new_consumer_takes_message: ClassVar[bool] = False
+    """Whether a consumer gets a message before its first `receive`, even with the client's prefetch off."""
     wildcards_span_queues: ClassVar[bool] = False
     """Whether a wildcard consumer takes messages from the matching queues, rather than copies from a queue of its own."""
     knows_delivery_limits: ClassVar[bool] = False

@@ -20,6 +20,7 @@ class OpenMqProfile(Profile):
     null_text = ""  # OpenMQ delivers an empty text as null
     has_binary_ids = False  # OpenMQ stores them as text, and logs a warning if it is asked for a missing one
     short_waits_keep_order = True
+    new_consumer_takes_message = True
 
     def configure(self, factory: Any) -> None:
         if not factory.isReadOnly():

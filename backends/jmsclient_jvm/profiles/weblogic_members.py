@@ -172,14 +172,18 @@ class MemberConsumers:
     def _sources(self) -> list[tuple[str, Any]]:
         """Return the members in polling order.
 
-        First close the consumers of members that are no longer available. While the members are unknown, also close the queue's
+        First close the consumers of members that are no longer available. While the members are unknown, also replace the queue's
         consumer every `REBALANCE_INTERVAL` seconds.
         """
         sources = self._members.available or {_UNKNOWN_MEMBER: self._queue}
         names_to_close = self._consumers.keys() - sources.keys()
         if (now := time.monotonic()) >= self._rebalance_at:
             self._rebalance_at = now + REBALANCE_INTERVAL
-            names_to_close |= self._consumers.keys() & {_UNKNOWN_MEMBER}
+            if _UNKNOWN_MEMBER in self._consumers:
+                with suppress(jpype.JException):  # the successor opens first, so that the queue always has a consumer
+                    successor = self._open(self._queue)
+                    self._close(_UNKNOWN_MEMBER)
+                    self._consumers[_UNKNOWN_MEMBER] = successor
         for name in names_to_close:
             self._close(name)
         last = self._members.last_served

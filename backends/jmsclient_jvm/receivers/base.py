@@ -14,12 +14,13 @@ import logging
 import threading
 import time
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import jpype
+from cachetools import LRUCache
 
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
@@ -27,16 +28,23 @@ from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError
 from jmsclient.events import emit
-from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sink, Verb
+from jmsclient.message import Content
+from jmsclient.transport.contract import EXPIRE, RELEASE, Arrival, Receiver, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import MessageDecoder, Received
 from jmsclient_jvm.codec.destinations import is_temporary, to_java
 from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
-from jmsclient_jvm.profiles.base import QueueTraits
 from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
-from jmsclient_jvm.receivers.ties import NEGLECT_TIMEOUT, STANDBY_INTERVAL, ConsumerRefusedError, ConsumerTies, HasConsumer
+from jmsclient_jvm.receivers.ties import (
+    NEGLECT_TIMEOUT,
+    STANDBY_INTERVAL,
+    Admission,
+    ConsumerRefusedError,
+    ConsumerTies,
+    HasConsumer,
+)
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot, Slot
 
 CONSUMING_VERBS = (Verb.ACCEPT, Verb.EXPIRE)
@@ -44,6 +52,10 @@ CONSUMING_VERBS = (Verb.ACCEPT, Verb.EXPIRE)
 MAX_BATCH = 500
 FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
+FIRST_EXPIRY_BACKOFF, MAX_EXPIRY_BACKOFF = 1.0, 60.0
+"""The seconds between rollbacks of a message that has expired by our clock, but not yet by the broker's."""
+SUSPENSION_INTERVAL = 0.2
+"""Seconds between a suspended trigger's checks for consumers that may now close."""
 PREFETCH_WARNING_THRESHOLD = 50
 """The number of consecutive messages, without an empty poll, after which a warning about the client's prefetch is logged."""
 
@@ -51,6 +63,11 @@ PREFETCH_WARNING_THRESHOLD = 50
 def may_have_taken_message(error: JmsClientError) -> bool:
     """Return whether a receive that failed with this error may have left a message in the session's transaction."""
     return not isinstance(error, DestinationPausedError | ConsumerRefusedError)
+
+
+def identity(content: Content) -> object:
+    """Return a key that identifies a message. IBM MQ lets senders choose ids, so the id alone may not be unique."""
+    return content.header("message_id"), content.header("timestamp"), content.header("persistent")
 
 
 class PollingReceiver(Receiver):
@@ -82,11 +99,19 @@ class PollingReceiver(Receiver):
             prefetches=context.prefetches,
             overfetches=context.profile.overfetches_after_timeout,
         )
-        self.ties = ConsumerTies(spec, reserves_groups=context.reserves_groups, prefetches=context.prefetches)
+        holds_back = context.prefetches or context.profile.new_consumer_takes_message
+        self.ties = ConsumerTies(spec, reserves_groups=context.reserves_groups, holds_back=holds_back)
         if spec.pool_role is not None:
             self.ties = context.pool_ties.setdefault((spec.destination, spec.name, spec.consumers), self.ties)
-        self._anchor: ConsumerSlot | None = None
-        """A session whose consumer never receives. It keeps the broker from purging the queue while the others are closed."""
+        self._needs_traits = spec.consumers is not None and spec.pool_role != "spare"
+        if self._needs_traits:
+            self.ties.is_suspended = False  # a pool's ties can outlast a `disable`
+        self._placeholders: ConsumerSlot | None = None
+        """The session of `ConsumerTies.placeholders`."""
+        self._unpolled_at = 0
+        """While `_total_requested` has this value, the last consumer has never been polled."""
+        self._expiry_backoffs: LRUCache[object, float] = LRUCache(maxsize=10_000)
+        """The messages that were rolled back as expired, each with the delay of its next rollback. Guarded by the lock."""
 
     @property
     def keeps_groups(self) -> bool:
@@ -115,7 +140,7 @@ class PollingReceiver(Receiver):
 
     def begin_dispose(self) -> SignalSafeFuture[None]:
         """Have `dispose` called once the closed receiver's operations have ended. Any thread may call this method."""
-        self._close_anchor()
+        self._close_placeholders()
         return self._when_idle(self.dispose)
 
     def _when_idle(self, call: Callable[[], None]) -> SignalSafeFuture[None]:
@@ -152,7 +177,46 @@ class PollingReceiver(Receiver):
         """Return to the broker any messages that the Java client has buffered for an idle consumer."""
 
     def _close_neglected_consumers(self) -> None:
-        """Close the kept consumers whose sessions are empty, so that other processes get their groups."""
+        """Close the consumers that may close, so that other processes get their groups and a cluster's messages."""
+
+    def _holds_only(self, arrivals: Sequence[Arrival]) -> bool:
+        """Return whether the session of these messages can roll back without harm to others. Called under the lock."""
+        return False
+
+    def expire(self, arrivals: Sequence[Arrival]) -> Sequence[Arrival]:
+        """Roll persistent messages back, so that the broker expires them. A commit would tell it that they were handled."""
+        by_session: dict[int, list[Arrival]] = {}
+        for arrival in arrivals:
+            by_session.setdefault(id(arrival.tag), []).append(arrival)
+        refused = []
+        for group in by_session.values():
+            persistent = [arrival for arrival in group if arrival.content.persistent and not arrival.settled]
+            if persistent and (delay := self._plan_expiry(group)) is not None:
+                self._roll_back_expired(group, delay)
+            else:
+                self.settle([arrival for arrival in group if not arrival.content.persistent], EXPIRE)
+                refused += persistent
+        return refused
+
+    def _plan_expiry(self, arrivals: Sequence[Arrival]) -> float | None:
+        """Return the back-off for one session's expired messages, or None if the session must not roll back."""
+        keys = [identity(arrival.content) for arrival in arrivals]
+        with self._lock:
+            if not self._holds_only(arrivals):
+                return None
+            delay = max(self._expiry_backoffs.get(key, 0.0) for key in keys)
+            self._expiry_backoffs.update(dict.fromkeys(keys, next_delay(delay, FIRST_EXPIRY_BACKOFF, MAX_EXPIRY_BACKOFF)))
+        return delay
+
+    def _roll_back_expired(self, arrivals: Sequence[Arrival], delay: float) -> None:
+        if delay:
+            self._pause(delay)
+        self.settle(arrivals, RELEASE)
+
+    def set_suspended(self, is_suspended: bool) -> None:
+        self.ties.set_suspended(is_suspended, time.monotonic())
+        if is_suspended:
+            self.executor.post(self._on_neglect)
 
     def request(self, count: int) -> None:
         with self._lock:
@@ -183,7 +247,7 @@ class PollingReceiver(Receiver):
         if self.is_closed:
             return
         self.is_closed = True
-        self._close_anchor()
+        self._close_placeholders()
         future = self._when_idle(self._detach)
         if not self.executor.is_current:
             with suppress(ConnectionLostError):
@@ -218,12 +282,15 @@ class PollingReceiver(Receiver):
         self._watch_for_neglect()
 
     def _watch_for_neglect(self) -> None:
-        if self.ties.keeps_consumers and not (self._is_polling or self.is_closed):
-            self.executor.post_later(NEGLECT_TIMEOUT, self._on_neglect)
+        ties = self.ties
+        if (ties.is_suspended or ties.keeps_consumers) and not (self._is_polling or self.is_closed):
+            self.executor.post_later(SUSPENSION_INTERVAL if ties.is_suspended else NEGLECT_TIMEOUT, self._on_neglect)
 
     def _on_neglect(self) -> None:
         if self._total_requested <= self._total_served and not self.is_closed:
             self._close_neglected_consumers()
+            if not self.ties.consumers:
+                self._close_placeholders()
         self._watch_for_neglect()
 
     def _diagnose(self, error: Exception) -> JmsClientError:
@@ -235,7 +302,7 @@ class PollingReceiver(Receiver):
     def _fail(self, error: JmsClientError) -> None:
         if isinstance(error, ConsumerRefusedError):
             self._recover(error)
-            if self.ties.is_standby:
+            if self.ties.admission is Admission.STANDBY:
                 self._pause(STANDBY_INTERVAL)
             return
         address = self.spec.destination.address
@@ -282,37 +349,40 @@ class PollingReceiver(Receiver):
             self.ties.refused(time.monotonic())
             raise ConsumerRefusedError(reason) from None
         self.ties.opened(holder)
-        if self.ties.needs_traits:
-            self.ties.set_traits(self._inspect_source(session), time.monotonic())
+        if self._needs_traits:
+            self._needs_traits = False
+            self._inspect_source(session)
         return consumer
 
-    def _inspect_source(self, session: Any) -> QueueTraits | None:
-        """Ask for the source's traits, and protect it from being purged."""
-        context = self._context
-        try:
+    def _inspect_source(self, session: Any) -> None:
+        context, traits = self._context, None
+        with suppress(jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
             traits = context.profile.queue_traits(session, self._source, self.spec.name, context.connection.getClientID())
-        except (jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
+        self.ties.set_traits(traits, time.monotonic())
+        if count := self.ties.placeholders(time.monotonic()):
+            self._placeholders = slot = ConsumerSlot(context, AUTO)
+            with suppress(jpype.JException, JmsClientError):  # other consumers have filled the queue's places
+                for _ in range(count):
+                    self._create_consumer(slot.session)
+
+    def _close_placeholders(self) -> None:
+        slot, self._placeholders = self._placeholders, None
+        if slot is not None:
+            self._needs_traits = True
+            self.executor.post(slot.close)
+
+    def _successor(self, session: Any, holder: HasConsumer) -> Any:
+        """Return the consumer to keep in place of the trigger's last one: a new one, that same one, or None after an error."""
+        with self._lock:
+            if self._unpolled_at == self._total_requested and holder.consumer is not None:
+                return holder.consumer
+            self._unpolled_at = self._total_served if self._total_served == self._total_requested else -1
+        try:
+            return self._open_consumer(session, holder)
+        except ConsumerRefusedError:
+            return holder.consumer
+        except (jpype.JException, JmsClientError):  # the next poll reports the error
             return None
-        if traits is None or not traits.needs_consumer:
-            return traits
-        # With a limit of 2, an anchor would shut out a second worker, which has to keep the messages when this worker stops.
-        if traits.max_consumers > 2 and self._open_anchor():
-            return traits._replace(max_consumers=traits.max_consumers - 1)
-        return QueueTraits(max_consumers=1)  # such a consumer is never closed
-
-    def _open_anchor(self) -> bool:
-        if self._context.prefetches:
-            return False
-        self._anchor = anchor = ConsumerSlot(self._context, AUTO)
-        with suppress(jpype.JException, JmsClientError):
-            anchor.consumer = self._create_consumer(anchor.session)
-        return anchor.consumer is not None
-
-    def _close_anchor(self) -> None:
-        anchor, self._anchor = self._anchor, None
-        if anchor is not None:
-            self.ties.needs_traits = True  # a pool's ties outlast a `disable`, and its next receiver needs an anchor too
-            self.executor.post(anchor.close)
 
     def _should_close(self, occasion: Occasion, slot: Slot) -> bool:
         """Return whether the slot's consumer may keep messages after this occasion, and the broker ties nothing to it."""
@@ -320,16 +390,21 @@ class PollingReceiver(Receiver):
 
     def _close_consumer(self, slot: ConsumerSlot, occasion: Occasion) -> None:
         if self._should_close(occasion, slot):
-            slot.close_consumer()
+            self._retire_consumer(slot)
+
+    def _retire_consumer(self, slot: ConsumerSlot) -> None:
+        """Close the slot's consumer. If it is the trigger's last one, open its successor first."""
+        slot.close_consumer(lambda: None if self.is_closed or self.ties.leave(slot) else self._successor(slot.session, slot))
 
     def _failure_occasion(self) -> Occasion:
         return Occasion.REPEATED_FAILURE if self._backoff else Occasion.FAILURE
 
     def _receive_occasion(self) -> Occasion:
-        """Count a message that was just received, and return whether a timeout preceded it."""
+        """Count a message that was just received, and return whether it arrived just as a poll timed out."""
         self._count_message()
         timed_out, self._decoder.may_have_timed_out = self._decoder.may_have_timed_out, False
-        return Occasion.RECEIVE_AFTER_TIMEOUT if timed_out else Occasion.RECEIVE
+        is_close_call = timed_out and (self.spec.consumers is None or self._decoder.reader.racedTimeout)
+        return Occasion.RECEIVE_AFTER_TIMEOUT if is_close_call else Occasion.RECEIVE
 
     def _count_message(self) -> None:
         if Occasion.RECEIVE in self._closing_occasions:
@@ -390,8 +465,10 @@ class PollingReceiver(Receiver):
         content, count = received
         expires_at = content.expiration
         if expires_at is not None and expires_at <= self._context.clock.wall():
-            # The provider has just delivered the message as unexpired, so the local clock may be wrong. Do not discard the message.
-            expires_at = None
+            # The provider has just delivered the message as unexpired, so the local clock may be wrong. Let the message run,
+            # unless it was rolled back as expired: later messages have overtaken it, and its count would make it In Doubt.
+            with self._lock:
+                expires_at = expires_at if identity(content) in self._expiry_backoffs else None
         return Arrival(
             self, tag, content, delivery_count=count, persistent=content.persistent, size=content.size, settled=settled,
             expires_at=expires_at,

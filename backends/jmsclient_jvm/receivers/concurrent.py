@@ -22,6 +22,7 @@ from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import MAX_BATCH
+from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.pump import Pump, TaskResult
 from jmsclient_jvm.receivers.scheduler import Plan, SessionScheduler, Task
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
@@ -60,8 +61,6 @@ class ConcurrentReceiver(SettlingReceiver):
     def open(self) -> None:
         super().open()
         self._pump = self._create_pump(self._context, self._create_decoder)
-        if (slot := self._ledger.records[0].session).consumer is not None:
-            self._pump.attach(slot)
 
     def resume(self) -> None:
         with self._lock:
@@ -177,6 +176,8 @@ class ConcurrentReceiver(SettlingReceiver):
             record.session.executor.post(partial(self._finish_and_report, record))
         for record in plan.consumers_to_close:
             record.session.executor.post(partial(self._close_consumer_and_report, record))
+        for record in plan.consumers_to_open:
+            record.session.executor.post(partial(self._open_consumer_and_report, record))
 
     def _submit(self, tasks: list[Task[ConsumerSlot]]) -> None:
         self._open_pump.submit(tasks, self.ties.poll_milliseconds(self._context.poll_milliseconds, time.monotonic()))
@@ -194,7 +195,6 @@ class ConcurrentReceiver(SettlingReceiver):
             self._failed_tasks.append(TaskResult(task, [], receive_error=error))
             pump.wake()
         else:
-            pump.attach(slot)
             self._submit([task])
 
     def _open_session(self, needed: float) -> None:
@@ -206,8 +206,15 @@ class ConcurrentReceiver(SettlingReceiver):
         self._report(partial(self._scheduler.finished, record))
 
     def _close_consumer_and_report(self, record: Record) -> None:
-        record.session.close_consumer()
-        self._report(partial(self._scheduler.consumer_closed, record))
+        self._retire_consumer(record.session)
+        self._report(partial(self._scheduler.consumer_changed, record))
+
+    def _open_consumer_and_report(self, record: Record) -> None:
+        try:
+            self._consumer_of(record.session)
+        except Exception:  # noqa: BLE001  # the session's first poll reports the error
+            self.ties.stop_spreading()
+        self._report(partial(self._scheduler.consumer_changed, record))
 
     def _report(self, event: Callable[[], None]) -> None:
         with self._lock:
@@ -258,7 +265,7 @@ class ConcurrentReceiver(SettlingReceiver):
         record, slot = task.record, task.record.session
         if result.commit_error is not None:
             self._report_failed_settlement(self._diagnose(result.commit_error))
-            slot.reset()
+            self._abort(slot, Occasion.ROLLBACK)
         if task.commits:
             slot.forget_work()
             with self._lock:

@@ -1,6 +1,6 @@
 """Decides when a receiver closes a Java consumer. Closing is the only way in JMS to free the messages that a consumer keeps.
 
-`ties` can forbid a close, if the broker ties a guarantee to the consumer.
+`ties` can forbid a close, if the broker ties a guarantee to the consumer. It can also require a successor first.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class Occasion(IntEnum):
     ROLLBACK = auto()
     IDLENESS = auto()
     NEGLECT = auto()
-    """A consumer that is kept for the broker's sake is not being polled, for lack of demand or of sessions."""
+    """The trigger is suspended, or a consumer that is kept for the broker's sake is not being polled."""
     FAILURE = auto()
     REPEATED_FAILURE = auto()
 

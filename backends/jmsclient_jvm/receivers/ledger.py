@@ -79,7 +79,7 @@ class SessionRecord(Generic[S]):
     ended_poll: Occasion | None = None
     """The way in which a poll has just ended, until the scheduler has decided whether the session polls again."""
     has_timed_out: bool = False
-    """Whether one of the session's consecutive polls has had a timeout."""
+    """Whether a timeout in the session's consecutive polls may have left a message with its consumer."""
     must_close: bool = False
     """Whether the consumer is waiting to be closed, or is being closed."""
     group_head: Arrival | None = None
@@ -168,10 +168,9 @@ class SessionLedger(Generic[S]):
 
     def remove_idle(self, since: float, is_needed: Callable[[S], bool] = lambda _: False) -> SessionRecord[S] | None:
         """Remove and return a session that has been free since the time `since` and is not needed, or None."""
-        record = next((record for record in self.free if not (record.is_busy or is_needed(record.session))), None)
-        if record is None or record.idle_since > since:
-            return None
-        self.remove(record)
+        idle = (record for record in self.free if record.idle_since <= since and not record.is_busy)
+        if (record := next((record for record in idle if not is_needed(record.session)), None)) is not None:
+            self.remove(record)
         return record
 
     def _move(self, record: SessionRecord[S], state: SlotState, now: float = 0.0) -> None:

@@ -57,13 +57,13 @@ class PooledReceiver(SettlingReceiver):
             return
         slot = record.session
         with slot.lock:
-            if (received := self._decoder.receive(self._consumer_of(slot))) is None:
+            if (received := self._decoder.receive(self._next_consumer(slot))) is None:
                 slot.commit_empty_poll()
             else:
                 self.ties.received(received[0], time.monotonic())
                 self._pool.advance()
                 self._hold(record, 1)
-                self._close_consumer(slot, self._receive_occasion())
+                self._close_after_receive(slot)
         if received is None:
             self._close_other_consumers(record)
             self._end_joining_poll()

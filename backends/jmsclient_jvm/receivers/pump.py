@@ -37,6 +37,7 @@ class TaskResult(NamedTuple):
 class _Source(NamedTuple):
     java: Any
     decoder: MessageDecoder
+    consumer: Any
 
 
 class Pump:
@@ -56,11 +57,12 @@ class Pump:
         )
         context.dependents.add(self._java)
 
-    def attach(self, slot: ConsumerSlot) -> None:
+    def _attach(self, slot: ConsumerSlot) -> _Source:
         """Make the slot's later tasks use its new consumer."""
         decoder = self._sources[slot].decoder if slot in self._sources else self._create_decoder()
         java = self._source_class(slot.session if slot.is_transacted else None, slot.consumer, decoder.reader)
-        self._sources[slot] = _Source(java, decoder)
+        source = self._sources[slot] = _Source(java, decoder, slot.consumer)
+        return source
 
     def decoder_of(self, slot: ConsumerSlot) -> MessageDecoder:
         """Return the decoder that has read the slot's messages."""
@@ -73,10 +75,11 @@ class Pump:
         numbers: list[int] = []
         for task in tasks:
             slot, task_id = task.record.session, next(self._ids) % _MAX_ID
-            source = self._sources[slot]
+            if (source := self._sources.get(slot)) is None or source.consumer is not slot.consumer:
+                source = self._attach(slot)
             self._running[task_id] = task, source
             # Commit after an empty poll, because IBM MQ moves poison messages within the session's transaction.
-            may_commit = slot.is_transacted and (task.commits or task.record.is_empty) and not is_extended
+            may_commit = slot.is_transacted and task.may_commit_empty_poll and not is_extended
             sources.append(source.java)
             numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit, task.limit
         self._java.submit(sources, numbers, milliseconds)

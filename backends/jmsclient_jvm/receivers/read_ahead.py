@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from itertools import takewhile
+from typing import Any
 
 from cachetools import LRUCache
 
@@ -23,12 +24,13 @@ from jmsclient.message import Content
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import JvmContext
-from jmsclient_jvm.receivers.base import MAX_BATCH, may_have_taken_message
+from jmsclient_jvm.receivers.base import MAX_BATCH, identity, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.receivers.slot_pool import IDLE_TIMEOUT, SlotPool
-from jmsclient_jvm.slot import ConsumerSlot
+from jmsclient_jvm.receivers.ties import Admission, HasConsumer
+from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 INITIAL_SINGLE_RECEIVES = 16
 """The number of non-persistent messages that are received one by one at the start, and after an idle period."""
@@ -68,9 +70,8 @@ class ReadAheadReceiver(SettlingReceiver):
 
     def open(self) -> None:
         super().open()
-        self._may_prefetch = (
-            self.spec.kind == "queue" and not (self.ties.is_limited or self.ties.is_standby) and self._can_use_second_connection()
-        )
+        admits_more = self.ties.admission in (Admission.OPEN, Admission.UNKNOWN)
+        self._may_prefetch = self.spec.kind == "queue" and admits_more and self._can_use_second_connection()
         if self._may_prefetch and self._context.profile.individual_acknowledge:
             self._singles_remaining = 0
 
@@ -78,7 +79,7 @@ class ReadAheadReceiver(SettlingReceiver):
         if self._mixed_batches and is_consumed:
             for arrival in arrivals:
                 if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
-                    self._accepted[_identity(arrival.content)] = True
+                    self._accepted[identity(arrival.content)] = True
         super()._record_outcome(arrivals, is_consumed=is_consumed)
 
     def dispose(self) -> None:
@@ -123,7 +124,7 @@ class ReadAheadReceiver(SettlingReceiver):
                 self._take(slot, batch)
 
     def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
-        batch = self._decoder.receive_non_persistent(self._consumer_of(slot), limit, acknowledge=slot.acknowledges_individually)
+        batch = self._decoder.receive_non_persistent(self._next_consumer(slot), limit, acknowledge=slot.acknowledges_individually)
         if batch and not slot.is_transacted:
             slot.work.last_message = self._decoder.last_message
         return batch
@@ -147,7 +148,7 @@ class ReadAheadReceiver(SettlingReceiver):
             self.ties.received(batch[-1][0], time.monotonic())
             self._pool.advance()
         self._hold(record, len(batch))
-        self._close_consumer(slot, self._receive_occasion())
+        self._close_after_receive(slot)
         arrivals = [self._arrival(received, record) for received in batch]
         for arrival in arrivals:
             # Mark every message of the batch as persistent, so that read ahead does not acknowledge it before it is processed.
@@ -157,7 +158,7 @@ class ReadAheadReceiver(SettlingReceiver):
     def _was_accepted(self, received: Received) -> bool:
         content, count = received
         with self._lock:
-            return count != 1 and _identity(content) in self._accepted
+            return count != 1 and identity(content) in self._accepted
 
     def _without_accepted(self, batch: list[Received]) -> list[Received]:
         return [received for received in batch if not self._was_accepted(received)] if self._accepted else batch
@@ -174,7 +175,7 @@ class ReadAheadReceiver(SettlingReceiver):
         """
         slot = record.session
         with self._lock:
-            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed_batches[record])))
+            remaining = len(list(takewhile(lambda content: identity(content) in self._accepted, self._mixed_batches[record])))
         while remaining and (batch := self._receive_batch(slot, remaining)):
             if self._decoder.failure is not None or not all(map(self._was_accepted, batch)):
                 slot.rollback()
@@ -229,8 +230,18 @@ class ReadAheadReceiver(SettlingReceiver):
             self._singles_remaining = INITIAL_SINGLE_RECEIVES
             self._stop_prefetching()
 
+    def _successor(self, session: Any, holder: HasConsumer) -> Any:
+        """Open the successor of a prefetching consumer on the main connection, where it takes no message until it is polled."""
+        if not isinstance(holder, PrefetchingSlot):
+            return super()._successor(session, holder)
+        slot = next(record.session for record in tuple(self._ledger.records) if record.session is not holder)
+        with slot.lock:
+            slot.consumer = slot.consumer or super()._successor(slot.session, slot)
+        return None
+
     def _stop_prefetching(self) -> None:
         if (record := self._prefetching) is not None:
+            self._retire_consumer(record.session)
             record.session.close()
             # Clear the attribute only after the close. Otherwise a poll on the main connection could overtake the messages that the
             # Java client had prefetched.
@@ -238,8 +249,3 @@ class ReadAheadReceiver(SettlingReceiver):
                 self._finishing.pop(record, None)
                 self._ledger.remove(record)
                 self._prefetching = None
-
-
-def _identity(content: Content) -> object:
-    """Return a key that identifies a message. IBM MQ lets senders choose ids, so the id alone may not be unique."""
-    return content.header("message_id"), content.header("timestamp"), content.header("persistent")

@@ -1,6 +1,7 @@
 """Decides which of a receiver's sessions receive, commit or close their consumers next. It has no lock or clock, and calls no Java.
 
 An idle receiver has one poll. Each message that was already waiting allows one more poll at a time, and each empty poll one less.
+The consumers that recent messages needed keep polling too, so that a trickle reuses them.
 A session has one operation at a time, and may commit and then poll in the same operation. If `ConsumerTies` keeps the consumers,
 every one of them polls whenever its session is free.
 """
@@ -15,10 +16,12 @@ from typing import Generic, NamedTuple, TypeVar
 from jmsclient.transport.contract import Arrival
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import FINISHING, FREE, HOLDING, Poll, SessionLedger, SessionRecord
-from jmsclient_jvm.receivers.ties import ConsumerTies, HasConsumer
+from jmsclient_jvm.receivers.ties import NEGLECT_TIMEOUT, ConsumerTies, Grouping, HasConsumer
 
 REDELIVERY_TIMEOUT = 15.0
 """Seconds for which rolled back messages are awaited. Another consumer may get them instead."""
+REUSE_TIMEOUT = 5.0
+"""Seconds for which consumers keep polling after messages last needed that many."""
 
 S = TypeVar("S", bound=HasConsumer)
 
@@ -35,6 +38,11 @@ class Task(NamedTuple, Generic[S]):
     commits: bool
     limit: int
 
+    @property
+    def may_commit_empty_poll(self) -> bool:
+        """Whether the session holds none of the application's messages when its poll begins."""
+        return self.commits or self.record.is_empty
+
 
 @dataclass(slots=True)
 class Plan(Generic[S]):
@@ -44,6 +52,7 @@ class Plan(Generic[S]):
     to_finish: list[SessionRecord[S]] = field(default_factory=list)
     """The sessions whose rollback, or whose commit, is followed by closing the consumer."""
     consumers_to_close: list[SessionRecord[S]] = field(default_factory=list)
+    consumers_to_open: list[SessionRecord[S]] = field(default_factory=list)
     opens_session: bool = False
 
 
@@ -78,6 +87,8 @@ class SessionScheduler(Generic[S]):
         self._keeps_order = keeps_order
         self._max_polls = 1
         self._fastest_poll = math.inf
+        self._reused, self._reused_until = 0, 0.0
+        """The recent peak of the consumers in use, and the time until which that many keep polling."""
         self._is_opening = False
         self._awaited_redeliveries = 0
         self._awaited_until = 0.0
@@ -114,6 +125,8 @@ class SessionScheduler(Generic[S]):
             demand = 0  # a later message would overtake those that are returning to the broker
         if keeps_consumers := self._ties.keeps_consumers:
             demand = self._prepare_consumers(plan, demand, now, can_grow=can_grow and len(records) < max_in_use)
+        if max_in_use < math.inf or now >= self._reused_until:
+            self._reused = 0
         due = []
         for record in records:
             if record.ended_poll:
@@ -151,15 +164,22 @@ class SessionScheduler(Generic[S]):
         return self._may_poll(demand) and self._lacks_session(demand, group_size)
 
     def _prepare_consumers(self, plan: Plan[S], demand: int, now: float, *, can_grow: bool) -> int:
-        """Close the surplus consumers or open the missing sessions. Return the demand that may be served meanwhile."""
+        """Close the surplus consumers or open the missing ones. Return the demand that may be served meanwhile."""
         records = self._ledger.records
         if self._keeps_order:
             owner = owner_of(self._ledger)
             for record in records:
                 record.must_close |= record is not owner and record.session.consumer is not None
-        elif demand and can_grow and self._ties.is_spreading(now) and len(records) < self._ties.limit(now):
-            plan.opens_session, self._is_opening = not self._is_opening, True
-            return 0
+        elif demand and self._ties.is_spreading(now):
+            if can_grow and len(records) < self._ties.limit(now):
+                plan.opens_session, self._is_opening = not self._is_opening, True
+                return 0
+            unused = [record for record in self._ledger.free if record.session.consumer is None]
+            if unused := unused[: max(0, int(self._ties.minimum(now)) - self._consumers)]:
+                plan.consumers_to_open = [record for record in unused if not record.is_busy]
+                for record in unused:
+                    record.is_busy = True
+                return 0
         return demand
 
     def _poll_kept_consumers(
@@ -179,7 +199,7 @@ class SessionScheduler(Generic[S]):
             self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
         if demand <= self.promised:
             return False
-        count = sum(record.session.consumer is not None or bool(record.poll) for record in self._ledger.records)
+        count = self._consumers
         limit, minimum = (1, 1) if self._keeps_order else (self._ties.limit(now), self._ties.minimum(now))
         while count < (limit if self._may_poll(demand) else minimum) and demand > self.promised and self._in_use < max_in_use:
             if not unused:
@@ -187,6 +207,10 @@ class SessionScheduler(Generic[S]):
             self._poll(plan, unused.pop(), demand, group_size, now)
             count += 1
         return False
+
+    @property
+    def _consumers(self) -> int:
+        return sum(record.session.consumer is not None or bool(record.poll) for record in self._ledger.records)
 
     @property
     def _in_use(self) -> int:
@@ -209,9 +233,11 @@ class SessionScheduler(Generic[S]):
         """Poll the same session again if it is empty or its group is incomplete, because a message may be on its way to it."""
         occasion, record.ended_poll, head = record.ended_poll, None, record.group_head
         if record.state is FREE and self._ties.keeps_consumers:
-            continues = demand > self.promised and record.session.consumer is not None
+            # Consumers that cannot close take turns instead, in case the demand is too low for all of them.
+            takes_turns = self._ties.grouping is Grouping.FIXED
+            continues = demand > self.promised and record.session.consumer is not None and not takes_turns
         elif record.state is FREE:
-            continues = self._may_poll(demand)
+            continues = self._may_poll(demand) or (demand > self.promised and self._in_use < self._reused)
         elif self._ties.is_limited and not self._keeps_order:
             continues = False  # a second handler could get the further messages
         else:
@@ -268,8 +294,8 @@ class SessionScheduler(Generic[S]):
         """Record that a session of `Plan.to_finish` is free again."""
         record.is_busy = record.holds_redelivery = False
 
-    def consumer_closed(self, record: SessionRecord[S]) -> None:
-        """Record that a session of `Plan.consumers_to_close` is available again."""
+    def consumer_changed(self, record: SessionRecord[S]) -> None:
+        """Record that a session of `Plan.consumers_to_close` or `Plan.consumers_to_open` is available again."""
         record.is_busy = record.must_close = False
 
     def session_opened(self) -> None:
@@ -277,12 +303,12 @@ class SessionScheduler(Generic[S]):
         self._is_opening = False
 
     def polled(self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float, *, timed_out: bool) -> None:
-        """Record the end of a poll, with the messages that it returned."""
+        """Record the end of a poll, with its messages. `timed_out` is whether a message may have arrived just at a timeout."""
         poll, records = record.poll, self._ledger.records
         assert poll is not None
         oldest_started_at = min([other.poll.started_at for other in records if other.poll])
         record.poll, record.is_busy = None, False
-        record.has_timed_out |= timed_out
+        record.has_timed_out |= timed_out and (bool(arrivals) or self._keeps_order)
         self.polls -= 1
         self.promised -= poll.limit
         if arrivals:
@@ -292,23 +318,31 @@ class SessionScheduler(Generic[S]):
             has_backlog = len(arrivals) == poll.limit > 1 or now - oldest_started_at < self._patience
             if has_backlog and not self._keeps_order:
                 self._max_polls += 1
+            if not self._keeps_order and (needed := self._in_use - self.polls + self._max_polls) >= self._reused:
+                self._reused, self._reused_until = needed, now + REUSE_TIMEOUT
         else:
             record.ended_poll = Occasion.IDLENESS
             self._max_polls = max(1, min(self._max_polls - 1, self.polls))
             for other in records:  # the broker may reserve the next messages for one of their consumers
-                if not (other.is_busy or other.ended_poll):
+                if not (other.is_busy or other.ended_poll or self._polls_soon(other, now)):
                     self._close_consumer(other, Occasion.IDLENESS)
         self._ledger.end_poll(record, len(arrivals), now)
 
+    def _polls_soon(self, record: SessionRecord[S], now: float) -> bool:
+        """Return whether a busy session keeps its consumer for the poll after its commit."""
+        if self._keeps_order or record.is_empty or self._ties.grouping is Grouping.DISSOLVED:
+            return False
+        return now - record.received_at < NEGLECT_TIMEOUT
+
     def neglected(self) -> None:
         """Record that there has been no demand for a while."""
-        for record in self._ledger.free:
+        for record in self._ledger.records:
             if not record.is_busy:
                 self._close_consumer(record, Occasion.NEGLECT)
 
     def slow_down(self) -> None:
         """Go back to one poll at a time, because a poll has failed."""
-        self._max_polls = 1
+        self._max_polls, self._reused = 1, 0
 
     @property
     def _patience(self) -> float:

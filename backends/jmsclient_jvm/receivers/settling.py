@@ -10,7 +10,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import jpype
 
@@ -18,14 +18,14 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.events import emit
-from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
+from jmsclient.transport.contract import RELEASE, Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import FINISHING, POLLING, SessionLedger, SessionRecord
 from jmsclient_jvm.receivers.ties import ConsumerRefusedError
-from jmsclient_jvm.slot import ConsumerSlot
+from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 Record: TypeAlias = SessionRecord[ConsumerSlot]
 
@@ -41,6 +41,8 @@ class SettlingReceiver(PollingReceiver):
         """The executor on which each finishing session commits or rolls back."""
         self._lost_acknowledgement: str | None = None
         """The reason why accepted messages will be redelivered. The next flush reports and clears it."""
+        self._timed_out: ConsumerSlot | None = None
+        """The session that received last, if its consumer has had a timeout and may therefore have fetched a further message."""
 
     def open(self) -> None:
         slot = self._ledger.records[0].session
@@ -60,6 +62,18 @@ class SettlingReceiver(PollingReceiver):
                 arrival.settled = True
                 if self._ledger.settle(arrival.tag, is_consumed=is_consumed):
                     self._schedule_finish(arrival.tag)
+
+    def _holds_only(self, arrivals: Sequence[Arrival]) -> bool:
+        record: Record = arrivals[0].tag
+        if record.unsettled == len(arrivals) and not record.accepted:
+            self._ledger.force_rollback(record)  # so that no further message joins them
+        return record.has_releases
+
+    def _roll_back_expired(self, arrivals: Sequence[Arrival], delay: float) -> None:
+        if delay and not self.spec.settled_together:  # the other sessions carry on meanwhile
+            self.executor.post_later(delay, partial(self.settle, arrivals, RELEASE))
+        else:
+            super()._roll_back_expired(arrivals, delay)
 
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
         with self._lock:
@@ -98,7 +112,7 @@ class SettlingReceiver(PollingReceiver):
                 self._end_transaction(record)
             except Exception as error:  # noqa: BLE001  # the error is logged, or reported as a lost connection
                 self._report_failed_settlement(self._diagnose(error))
-                slot.reset()
+                self._abort(slot, Occasion.ROLLBACK)
             self._reuse(record)
         if not self.is_closed:
             self.resume()
@@ -132,6 +146,20 @@ class SettlingReceiver(PollingReceiver):
         with self._lock:
             self._ledger.end_poll(record, count, time.monotonic())
 
+    def _next_consumer(self, slot: ConsumerSlot) -> Any:
+        """Return the slot's consumer, once no other consumer can keep a message that this one would overtake."""
+        if (other := self._timed_out) is not None and other is not slot:
+            self._timed_out = None
+            if self.ties.needs_consumer and not isinstance(slot, PrefetchingSlot):
+                self._consumer_of(slot)  # the other consumer then needs no successor
+            self._close_consumer(other, Occasion.RECEIVE_AFTER_TIMEOUT)
+        return self._consumer_of(slot)
+
+    def _close_after_receive(self, slot: ConsumerSlot) -> None:
+        if self._decoder.may_have_timed_out:
+            self._timed_out = slot
+        self._close_consumer(slot, self._receive_occasion())
+
     def _recover(self, error: JmsClientError) -> None:
         for record in tuple(self._ledger.records):
             if record.state is POLLING:
@@ -142,13 +170,17 @@ class SettlingReceiver(PollingReceiver):
         slot = record.session
         with slot.lock:
             if record.is_empty:
-                try:
-                    slot.rollback()
-                except jpype.JException:
-                    slot.reset()
-                self._close_consumer(slot, self._failure_occasion())
+                self._abort(slot, self._failure_occasion())
             else:
                 self._doubt_transaction(record, error)
+
+    def _abort(self, slot: ConsumerSlot, occasion: Occasion) -> None:
+        """Roll a session back after an error, or else close it."""
+        try:
+            slot.rollback()
+        except jpype.JException:
+            slot.reset()
+        self._close_consumer(slot, occasion)
 
     def _doubt_transaction(self, record: Record, error: JmsClientError) -> None:
         if may_have_taken_message(error):

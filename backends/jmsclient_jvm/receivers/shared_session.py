@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from functools import partial
 
 from jmsclient.errors import JmsClientError
-from jmsclient.transport.contract import ReceiverSpec, Sink
+from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import FINISHING, POLLING
@@ -29,6 +30,10 @@ class SharedSessionReceiver(SettlingReceiver):
         record = self._record
         must_finish = record.unsettled and (record.has_releases or record.accepted >= MAX_UNCOMMITTED)
         return self.spec.settled_together or not must_finish
+
+    def _holds_only(self, arrivals: Sequence[Arrival]) -> bool:
+        # A poll in progress may add a message, and there may be no history to recognise it after the rollback.
+        return self._record.state is not POLLING and super()._holds_only(arrivals)
 
     def _fetch(self) -> None:
         record, slot = self._record, self._record.session

@@ -144,7 +144,8 @@ class SlotPool:
     def _is_needed(self, slot: ConsumerSlot) -> bool:
         if self.only is not None:
             return slot is self.only.session
-        return slot.consumer is not None and not self._receiver.ties.may_close(Occasion.NEGLECT, is_empty=True)
+        ties = self._receiver.ties
+        return slot.consumer is not None and not (ties.may_close(Occasion.NEGLECT, is_empty=True) and ties.leave(slot))
 
     def _close_extra(self, slots: list[ConsumerSlot]) -> None:
         for slot in slots:

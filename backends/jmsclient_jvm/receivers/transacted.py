@@ -134,15 +134,15 @@ class TransactedReceiver(PollingReceiver):
         return [self.executor.submit(lambda: None)]
 
     def close_idle_consumer(self) -> None:
-        """Close the Java consumer if the transaction is empty. The next poll creates another."""
+        """Close the Java consumer if the transaction is empty. The next poll uses another."""
         if self._should_close(Occasion.IDLENESS, self._slot) and self._slot.work.is_empty:
-            self._drop_consumer()
+            self._retire()
 
     _free_buffered_messages = close_idle_consumer
 
     def _close_neglected_consumers(self) -> None:
         if self._should_close(Occasion.NEGLECT, self._slot):
-            self._drop_consumer()
+            self._retire()
 
     def _create_consumer(self, session: Any) -> Any:
         return self._slot.open_handle(partial(super()._create_consumer, session))
@@ -174,7 +174,7 @@ class TransactedReceiver(PollingReceiver):
             transaction.active = self
             ties.received(received[0], time.monotonic())
             if self.spec.pool_role is not None and self._should_close(self._receive_occasion(), slot):
-                self._drop_consumer()
+                self._retire()
             self._deliver(received, slot.work)
         elif slot.work.is_empty:
             self._messages_since_empty_poll = 0
@@ -185,14 +185,27 @@ class TransactedReceiver(PollingReceiver):
         if self._slot.work.is_empty:
             self._transaction.rollback()
             if self._should_close(self._failure_occasion(), self._slot):
-                self._drop_consumer()
+                self._retire()
         elif may_have_taken_message(error):  # force a rollback, because a commit would consume that message
             with self._transaction.lock:
                 self._slot.work.has_releases = True
 
-    def _drop_consumer(self) -> None:
-        consumer, self.consumer = self.consumer, None
-        if consumer is not None:
+    def _holds_only(self, arrivals: Sequence[Arrival]) -> bool:
+        work = self._slot.work
+        if arrivals[0].tag is not work or work.has_releases:  # the rollback is over, or is due anyway
+            return True
+        may_receive = any(receiver._total_requested > receiver._total_served for receiver in tuple(self._transaction.receivers))
+        return work.unsettled == len(arrivals) and not (work.accepted or work.has_sends or may_receive)
+
+    def _retire(self) -> None:
+        """Close the consumer, after opening its successor if the trigger needs one. A pool relies on no spare receiver."""
+        if self.consumer is not None:
+            is_needed = (self.spec.pool_role == "first" and self.ties.needs_consumer) or not self.ties.leave(self)
+            self._drop_consumer(self._successor(self._slot.session, self) if is_needed else None)
+
+    def _drop_consumer(self, successor: Any = None) -> None:
+        consumer, self.consumer = self.consumer, successor
+        if consumer is not None and consumer is not successor:
             self._context.close_consumer(consumer)
 
     def _detach(self) -> None:
