@@ -431,16 +431,18 @@ def _edit_body(message: Message) -> bool:
         echo(f"{message.message_id} was not requeued: only text bodies can be edited, and this is {kind}", err=True)
         return False
     is_json = message.content.header("content_type") is not None
-    edited = click.edit(text, extension=".json" if is_json else ".txt")
-    if edited is None:
+    # Pass bytes, because click changes the line ends of text.
+    saved = click.edit(text.encode(), extension=".json" if is_json else ".txt")
+    if saved is None:
         echo(f"{message.message_id} was not requeued: nothing was saved", err=True)
         return False
-    if not text.endswith("\n"):  # Remove the final newline that editors append, because the original body had none.
-        edited = edited.removesuffix("\n")
     try:
+        edited = saved.decode("utf-8" if text.startswith("\ufeff") else "utf-8-sig")
+        if not text.endswith("\n"):  # Remove the final newline that editors append, because the original body had none.
+            edited = edited.removesuffix("\r\n" if edited.endswith("\r\n") and not text.endswith("\r") else "\n")
         if is_json:
             from_json(edited)
-    except MessageFormatError as error:
+    except (MessageFormatError, UnicodeDecodeError) as error:
         echo(f"{message.message_id} was not requeued: {error}", err=True)
         return False
     message.clear_body()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any
 
 from jmsclient.cli.output import format_json
@@ -40,7 +41,7 @@ def read_record(text: str, warn: Callable[[str], None]) -> PlainContent:
     try:
         if ENVELOPE in record:
             content = envelope.decode(base64.b64decode(record[ENVELOPE], validate=True)).plain()
-            _check_unchanged(record, content)
+            _check_unchanged(_parse(text, parse_float=Decimal), content, warn)
         else:
             warn(f'some records have no field "{ENVELOPE}", so their numbers may be rounded and their types may differ')
             content = _from_readable_fields(record)
@@ -59,24 +60,37 @@ def _parse(text: str, **options: Any) -> Any:
         raise ConfigurationError(f"this is not valid JSON ({problem}); save messages with --format json") from error
 
 
-def _check_unchanged(record: dict[str, Any], content: PlainContent) -> None:
+def _check_unchanged(record: dict[str, Any], content: PlainContent, warn: Callable[[str], None]) -> None:
     """Raise ConfigurationError if a readable field contradicts the envelope, so that an edit is never silently ignored."""
     if UNREADABLE in content.properties():
         return  # the envelope holds a substitute
     fields = fields_of(Message.received(content, 1))
     for properties in (fields["properties"], record.get("properties", {})):
         properties.pop("JMSXDeliveryCount", None)  # it describes the delivery, so the envelope lacks it
+    for name in ("content_type", "content_encoding"):  # not refused, because a broker may spell them differently
+        if name in record and record[name] != fields.get(name):
+            warn(f'the field "{name}" is ignored; to send an edit, remove the field "{ENVELOPE}"')
     for name in _COMPARED_FIELDS:
-        if name in record and _rounded(record[name]) != _rounded(fields[name]):
+        if name in record and not _agrees(record[name], _parse(format_json(fields[name]), parse_float=Decimal), warn):
             raise ConfigurationError(
                 f'the field "{name}" differs from the field "{ENVELOPE}", so one of them was edited or damaged; '
                 "remove the one that is not to be sent"
             )
 
 
-def _rounded(value: object) -> object:
-    """Return a value as a tool such as jq sees it, which reads every number as a float."""
-    return _parse(format_json(value), parse_int=float)
+def _agrees(value: Any, exact: Any, warn: Callable[[str], None]) -> bool:
+    """Return whether a value is unchanged, except by a tool such as jq, which reads every number as a float."""
+    if isinstance(value, dict) and isinstance(exact, dict):
+        return value.keys() == exact.keys() and all(_agrees(value[key], exact[key], warn) for key in exact)
+    if isinstance(value, list) and isinstance(exact, list):
+        return len(value) == len(exact) and all(_agrees(item, other, warn) for item, other in zip(value, exact, strict=True))
+    if value == exact or type(exact) not in (int, Decimal):
+        return value == exact and isinstance(value, bool) == isinstance(exact, bool)
+    rounded = float(Decimal(exact))
+    is_rounded = value in (Decimal(rounded), Decimal(repr(rounded)), Decimal(f"{rounded:.17g}"))
+    if is_rounded and isinstance(value, int):
+        warn(f'a long number was rounded or edited, and is sent as it was saved; to send an edit, remove the field "{ENVELOPE}"')
+    return is_rounded
 
 
 def _from_readable_fields(record: dict[str, Any]) -> PlainContent:

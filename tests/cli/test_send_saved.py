@@ -139,3 +139,17 @@ def test_wrong_options_are_pointed_out(saved):
     assert "remove --priority" in saved.send("--saved", "--priority=4")[1]
     code, log = saved.send("--lines")
     assert (code, log.count("--saved restores")) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("edit", "code", "text"), [({"long": 2**62 + 2}, 2, "differs"), ({"flag": 1}, 2, "differs"), ({"long": 2**62}, 0, "or edited")]
+)
+def test_edit_that_a_float_would_hide_is_reported(saved, edit, code, text):
+    saved.records[0]["properties"] |= edit
+    result, log = saved.send("--saved")
+    assert (result, log.count(text)) == (code, 1), log
+
+
+def test_edited_content_type_causes_a_warning(saved):
+    saved.records[2]["content_type"] = "image/gif"
+    assert '"content_type" is ignored' in saved.send("--saved")[1]
