@@ -4,8 +4,9 @@ from typing import TYPE_CHECKING
 
 from jmsclient.decoders.type_decoder import by_type
 from jmsclient.errors import ConfigurationError
+from jmsclient.message.java_bean import JavaBean
 
-__all__ = ["by_type", "java_object"]
+__all__ = ["JavaBean", "by_type", "java_object"]
 
 if TYPE_CHECKING:
     from jmsclient.decoders.java_stream import java_object

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import io
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
+from fnmatch import fnmatchcase
+from functools import cache
 from itertools import pairwise
 from typing import Any, Final
 
-from javaobj.constants import TypeCode
+from javaobj.constants import ClassDescFlags, TypeCode
 from javaobj.v2.api import ObjectTransformer
+from javaobj.v2.beans import JavaInstance
 from javaobj.v2.core import JavaStreamParser
 
 from jmsclient.decoders.java_values import MAX_VALUES, TOO_DEEP, JavaValues, ValueBudget, has_custom_format, unreadable
@@ -25,18 +28,29 @@ if not (_parser_log := logging.getLogger("javaobj.parser")).level:
     _parser_log.setLevel(logging.INFO)  # its debug lines contain values from the body
 
 
-def java_object(message: Message) -> Any:
+def java_object(message: Message, *, skip: Collection[str] = ()) -> Any:
     """Read an `ObjectMessage` as plain Python data, without loading any Java class. Needs the extra `java-objects`.
 
     Args:
         message: An OBJECT message, or a BYTES message that holds one serialized object.
+        skip: The full names of classes whose objects become None. `*` matches any text, as in "org.joda.*".
 
     Returns:
-        A dict for a bean or a map, a list for another collection, or a single value.
+        A `JavaBean` for a bean, a dict for a map, a list for another collection, or a single value.
 
     Raises:
         MessageFormatError: The object has an unsupported class or a cycle, is damaged, or exceeds a limit.
     """
+    patterns = [skip] if isinstance(skip, str) else skip
+    return _read(message, cache(lambda name: any(fnmatchcase(name, part) for part in patterns)) if skip else lambda _: False)
+
+
+def readable_values(message: Message) -> Any:
+    """Read a Java object for a key, with None for each unreadable value, which the trigger's decoder may have skipped."""
+    return _read(message, lambda _: False, lenient=True)
+
+
+def _read(message: Message, is_skipped: Callable[[str], bool], *, lenient: bool = False) -> Any:
     data = message.content.body()
     if not isinstance(data, bytes) or not data.startswith(JAVA_STREAM_HEADER):
         raise MessageFormatError(f"the body of this {message.kind.name} message is not a serialized Java object")
@@ -46,7 +60,7 @@ def java_object(message: Message) -> Any:
     stream, transformer = _LimitedStream(data, budget), _Transformer(budget)
     try:
         (root,) = JavaStreamParser(stream, [transformer]).run()
-        return JavaValues().convert(root)
+        return JavaValues(is_skipped, lenient=lenient).convert(root)
     except MessageFormatError:
         raise
     except RecursionError:
@@ -55,7 +69,7 @@ def java_object(message: Message) -> Any:
         raise unreadable("java.lang.String", "is damaged, or has half a surrogate pair") from None
     except Exception:  # noqa: BLE001  # javaobj has no error class, and fails in many ways on a damaged stream
         if transformer.custom_class is not None:
-            raise unreadable(transformer.custom_class, "writes its own format") from None
+            raise unreadable(transformer.custom_class, "writes its own format in a way that cannot be skipped") from None
         raise MessageFormatError(
             f"the Java object is damaged, or has an array that contains itself, near byte {stream.tell()}"
         ) from None
@@ -93,14 +107,22 @@ class _Transformer(ObjectTransformer):
         self.custom_class: str | None = None
         """The latest class with a format of its own, which may be the reason if the parser fails."""
 
-    def create_instance(self, description: Any) -> None:
+    def create_instance(self, description: Any) -> Any:
+        """Return an instance if javaobj is to read a custom format without expecting fields, so that it can be skipped."""
         if description.name is None:
             raise unreadable("java.lang.reflect.Proxy")
+        custom_class, has_primitives = None, False
         while description is not None:
             self._budget.spend(1)
             if has_custom_format(description):
-                self.custom_class = description.name
+                custom_class = description.name
+            if description.desc_flags & ClassDescFlags.SC_WRITE_METHOD:
+                self._budget.spend(len(description.fields) // 32)
+                has_primitives |= any(field.class_name is None for field in description.fields)
             description = description.super_class
+        if custom_class and has_primitives:  # nothing in the stream shows whether these fields were written
+            self.custom_class = custom_class
+        return JavaInstance() if custom_class and not has_primitives else None  # type: ignore[no-untyped-call]
 
     def load_array(self, reader: Any, type_code: int, size: int) -> list[bytes] | None:
         """Read a byte array in one piece."""

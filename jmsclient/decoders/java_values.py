@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import struct
 from collections import Counter
-from datetime import UTC, date, datetime, timedelta
+from collections.abc import Callable
+from datetime import timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -13,7 +14,10 @@ from uuid import UUID
 from javaobj.constants import ClassDescFlags
 from javaobj.v2.beans import BlockData, FieldType, JavaArray, JavaClass, JavaEnum, JavaInstance, JavaString
 
+from jmsclient.decoders.java_times import EPOCH, TIME_CLASSES, in_zone, time_value
 from jmsclient.errors import MessageFormatError, printable
+from jmsclient.message.conversion import Float
+from jmsclient.message.java_bean import JavaBean
 from jmsclient.message.limits import MessageLimitError
 
 MAX_VALUES: Final = 100_000
@@ -24,23 +28,23 @@ TOO_DEEP: Final = f"the Java object is nested more than {MAX_DEPTH} levels deep"
 _CHARACTERS_PER_VALUE = 256
 _NUMBER_LIMIT = 10**MAX_DIGITS
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _JDK_PACKAGES = ("java.", "javax.", "jdk.", "sun.", "com.sun.")
 _SUBSTITUTE_NAMES = ("SerializedForm", "SerializationProxy")
 """The customary names of classes that are written in place of another object, as Guava's collections are."""
 _BOXES = {f"java.lang.{name}" for name in ("Boolean", "Byte", "Character", "Short", "Integer", "Long", "Float", "Double")}
-_COLLECTION_VIEW = re.compile(r"Collections\$(Unmodifiable|Synchronized|Checked)\w*(Collection|List|Set|Map)")
+_COLLECTION_VIEW = re.compile(r"Collections\$(Unmodifiable|Synchronized|Checked)[\w$]*(Collection|List|Set|Map)")
 _IMMUTABLE_MAP_TAG = 3
-_TIME_CLASSES = (
-    *("Ser", "Duration", "Instant", "LocalDate", "LocalTime", "LocalDateTime", "ZonedDateTime", "ZoneId", "ZoneOffset"),
-    *("OffsetTime", "OffsetDateTime", "Year", "YearMonth", "MonthDay", "Period"),
-)
-"""The classes of `java.time`, by the number with which `java.time.Ser` starts their data."""
 
 
 def unreadable(class_name: str, problem: str = "is not supported") -> MessageFormatError:
     """Return the error for an object of this class."""
     return MessageFormatError(f"the Java object cannot be read: {printable(class_name, 200)} {problem}")
+
+
+def skippable(class_name: str, problem: str = "is not supported") -> MessageFormatError:
+    """Return the error for a class that the application can skip."""
+    remedy = f"decode=functools.partial(java_object, skip=[{printable(class_name, 200)!r}])"
+    return unreadable(class_name, f"{problem}; to read it as None, set {remedy}")
 
 
 def has_custom_format(description: Any) -> bool:
@@ -65,7 +69,9 @@ class ValueBudget:
 class JavaValues:
     """Converts one object graph. An object with several references is converted, and counted, once for each."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_skipped: Callable[[str], bool], *, lenient: bool) -> None:
+        self._is_skipped = is_skipped
+        self._lenient = lenient
         self._budget = ValueBudget(MAX_VALUES)
         self._ancestors: set[int] = set()
 
@@ -82,13 +88,24 @@ class JavaValues:
                 self._budget.spend(len(text := str(value.value)) // _CHARACTERS_PER_VALUE)
                 return text
             case JavaArray() | JavaInstance() if not value.is_exception:
-                return self._convert_nested(value)
+                try:
+                    return self._convert_nested(value)
+                except MessageFormatError as error:
+                    if self._lenient and not isinstance(error, MessageLimitError):
+                        return None
+                    raise
             case JavaClass():
-                raise unreadable("java.lang.Class")
+                if self._lenient or self._is_skipped("java.lang.Class"):
+                    return None
+                raise skippable("java.lang.Class")
         raise MessageFormatError("the Java object is damaged, or its sender failed while writing it")
 
     def _convert_nested(self, value: Any) -> Any:
         name = value.classdesc.name
+        if name == "java.time.Ser":
+            name = f"java.time.{TIME_CLASSES[value.annotations[value.classdesc][0].data[0]]}"
+        if self._is_skipped(name):
+            return None
         if id(value) in self._ancestors:
             raise unreadable(name, "is part of a cycle")
         if len(self._ancestors) == MAX_DEPTH:
@@ -96,6 +113,8 @@ class JavaValues:
         self._ancestors.add(id(value))
         try:
             if isinstance(value, JavaArray):
+                if value.field_type == FieldType.FLOAT:
+                    return list(map(_printed_float, self._list(value)))
                 return self.convert(value[0]) if value.field_type == FieldType.BYTE else self._list(value)
             return self._jdk_object(name, value) if name.startswith(_JDK_PACKAGES) else self._bean(name, value)
         except MessageFormatError:
@@ -109,14 +128,16 @@ class JavaValues:
         self._budget.spend(len(instance.field_data) // 4)  # a long chain of base classes takes time even without fields
         for description in (*instance.field_data, *instance.annotations):
             if description.name.startswith(_JDK_PACKAGES):
-                raise unreadable(name, f"extends {printable(description.name, 200)}, so it is not a bean")
+                raise skippable(name, f"extends {printable(description.name, 200)}, so it is not a bean")
             if has_custom_format(description):
-                raise unreadable(name, "writes its own format")
+                raise skippable(name, "writes its own format")
         fields = _fields_of(instance)
         if len(fields) < sum(map(len, instance.field_data.values())):
-            raise unreadable(name, "has a field with the same name as a field of its base class")
+            raise skippable(name, "has a field with the same name as a field of its base class")
         self._budget.spend(sum(map(len, fields)) // _CHARACTERS_PER_VALUE)
-        return {field: self.convert(value) for field, value in fields.items()}
+        bean = JavaBean({field: self.convert(value) for field, value in fields.items()})
+        bean.java_class = name
+        return bean
 
     def _jdk_object(self, name: str, instance: Any) -> Any:
         fields = _fields_of(instance)
@@ -140,10 +161,24 @@ class JavaValues:
                 return Decimal(f"{self.convert(fields['intVal']):d}E{-fields['scale']}")
             case "java.util.UUID":
                 return UUID(bytes=struct.pack(">qq", fields["mostSigBits"], fields["leastSigBits"]))
-            case "java.util.Date":
-                return _EPOCH + timedelta(milliseconds=struct.unpack(">q", block)[0])
-            case "java.time.Ser":
-                return _time_value(block)
+            case "java.util.Date" | "java.sql.Date" | "java.sql.Time" | "java.sql.Timestamp":
+                moment = EPOCH + timedelta(milliseconds=struct.unpack(">q", block)[0])
+                return moment.replace(microsecond=fields["nanos"] // 1000) if "nanos" in fields else moment
+            case "java.util.GregorianCalendar" | "java.util.JapaneseImperialCalendar" | "sun.util.BuddhistCalendar":
+                if not fields["isTimeSet"]:
+                    raise skippable(name, "has no valid time")
+                self._budget.spend(sum(1 + len(part) for part in fields["zone"].field_data.values()) // 32)
+                zone, moment = _fields_of(fields["zone"]), EPOCH + timedelta(milliseconds=fields["time"])
+                return in_zone(
+                    moment.astimezone(timezone(timedelta(milliseconds=zone.get("rawOffset", 0)))), self.convert(zone["ID"])
+                )
+            case "java.util.Currency":
+                return self.convert(fields["currencyCode"])
+            case "java.util.Locale":
+                subtags = [self.convert(fields.get(part)) for part in ("script", "country", "variant", "extensions")]
+                return "-".join([self.convert(fields["language"]) or "und", *filter(None, subtags)]).replace("_", "-")
+            case _ if instance.classdesc.name == "java.time.Ser":
+                return _time_value(name, block)
         return self._collection(name, fields, objects, size=int.from_bytes(block[-4:]))
 
     def _collection(self, name: str, fields: dict[str, Any], objects: list[Any], size: int) -> Any:
@@ -179,7 +214,7 @@ class JavaValues:
                 return self._map(name, [fields["k"], fields["v"]])
             case view if _COLLECTION_VIEW.fullmatch(view):
                 return self.convert(fields["m" if view.endswith("Map") else "c"])
-        raise unreadable(name)
+        raise skippable(name)
 
     def _list(self, elements: list[Any], size: int | None = None) -> list[Any]:
         if size not in (None, len(elements)):
@@ -199,17 +234,23 @@ class JavaValues:
 
 
 def _fields_of(instance: Any) -> dict[str, Any]:
-    return {field.name: value for fields in instance.field_data.values() for field, value in fields.items()}
+    return {
+        field.name: _printed_float(value) if type(value) is float and field.type == FieldType.FLOAT else value
+        for fields in instance.field_data.values()
+        for field, value in fields.items()
+    }
 
 
-def _time_value(block: bytes) -> date:
-    name = f"java.time.{_TIME_CLASSES[block[0]]}"
+def _printed_float(value: float) -> float:
+    """Return a Java float with the digits that Java prints, because widening 19.99f would give 19.989999771118164."""
+    return float(str(Float(value)))
+
+
+def _time_value(name: str, block: bytes) -> object:
     try:
-        if name == "java.time.LocalDate":
-            return date(*struct.unpack(">xibb", block))
-        if name == "java.time.Instant":
-            seconds, nanoseconds = struct.unpack(">xqi", block)
-            return _EPOCH + timedelta(seconds=seconds, microseconds=nanoseconds // 1000)
+        if (value := time_value(block)) is not None:
+            return value
     except (OverflowError, ValueError):
-        raise unreadable(name, "is not a date in the years 1 to 9999") from None
-    raise unreadable(name)
+        problem = "is too long for a timedelta" if name == "java.time.Duration" else "is not a date in the years 1 to 9999"
+        raise skippable(name, problem) from None
+    raise skippable(name)

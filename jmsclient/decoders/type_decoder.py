@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import inspect
+import pkgutil
+import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, TypeAlias, get_origin
 
+from jmsclient.decoders.data_converter import DataConverter
 from jmsclient.errors import ConfigurationError, MessageFormatError, printable
 from jmsclient.message import Message
 from jmsclient.message.conversion import header_text
-from jmsclient.message.typed_bodies import convert_content, converter
+from jmsclient.message.lossy_fields import strict_xml_models
+from jmsclient.message.typed_bodies import convert_content, converter, is_java_object
+from jmsclient.message.typed_fields import Convert
 
 Decoder: TypeAlias = Callable[[Message], Any]
 
@@ -33,7 +38,11 @@ def by_type(types: Mapping[Any, Any], *, property: str | None = None, default: A
     if property is not None and not (isinstance(property, str) and property):
         raise ConfigurationError(f"by_type: property={property!r}: expected the name of a property, such as '_type'")
     choices = {header_text(name): _plan_choice(target) for name, target in types.items()}
-    return TypeDecoder(choices, property or "JMSType", None if default is None else _plan_choice(default))
+    decoder = TypeDecoder(choices, property or "JMSType", None if default is None else _plan_choice(default))
+    decoder.warnings = {warning for target in (*types.values(), default) for warning in strict_xml_models(target)}
+    for warning in sorted(decoder.warnings):
+        warnings.warn(warning, stacklevel=2)
+    return decoder
 
 
 class TypeChoice(NamedTuple):
@@ -50,6 +59,7 @@ class TypeDecoder:
         self._choices = choices
         self._source = source
         self._default = default
+        self.warnings: set[str] = set()
 
     def __call__(self, message: Message) -> Any:
         return self._choose(message).decode(message)
@@ -70,11 +80,30 @@ class TypeDecoder:
         return is_typed or (isinstance(decode, TypeDecoder) and decode.chooses_type(message))
 
 
+def _typed_decoder(target: Any, convert: Convert) -> Decoder:
+    data_converter = DataConverter(target)
+
+    def decode(message: Message) -> Any:
+        try:
+            body = convert_content(convert, message.content)
+        except MessageFormatError:
+            if not is_java_object(message.content):
+                raise
+        else:
+            if data_converter.unreported:
+                data_converter.guessed(target)
+            return body
+        java_object = pkgutil.resolve_name("jmsclient.decoders:java_object")  # needs an extra, so it is imported on first use
+        return data_converter.convert(java_object(message), message)
+
+    return decode
+
+
 def _plan_choice(target: Any) -> TypeChoice:
     if target is Message:
         return TypeChoice(lambda message: message, is_typed=True)
     if (convert := converter(target)) is not None:
-        return TypeChoice(lambda message: convert_content(convert, message.content), is_typed=True)
+        return TypeChoice(_typed_decoder(target, convert), is_typed=True)
     if not callable(target) or inspect.isclass(target) or get_origin(target) or inspect.iscoroutinefunction(target):
         raise ConfigurationError(
             f"by_type: {target!r} is neither a body type, such as a dataclass or a model, nor a plain function"

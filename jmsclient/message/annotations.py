@@ -6,6 +6,7 @@ import dataclasses
 import inspect
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -65,6 +66,22 @@ def field_types(hint: Any, *, include_extras: bool = False) -> dict[str, Any]:
     # A TypedDict repeats the fields of its bases, so the class that declares a field first decides what its variables mean.
     variables = {name: bound for base, bound in _ancestry(hint) for name in inspect.get_annotations(base)}
     return {name: _substitute(field, variables.get(name, {})) for name, field in declared.items()}
+
+
+def sent_fields(hint: Any) -> dict[Any, Any]:
+    """Return the field types of a model, dataclass or TypedDict by the names that a body may use. Other types have none."""
+    if is_from_library(hint, "pydantic", "BaseModel"):
+        return {
+            alias if isinstance(alias, str) else name: field.annotation
+            for name, field in hint.model_fields.items()
+            for alias in (name, *getattr(field.validation_alias, "choices", [field.validation_alias]))
+        }
+    with suppress(ConfigurationError, NameError):  # pydantic and msgspec resolve names in their own way
+        if is_from_library(hint, "msgspec", "Struct"):
+            return {field.encode_name: field.type for field in sys.modules["msgspec"].structs.fields(hint)}
+        if is_dataclass(hint) or is_typed_dict(hint):
+            return field_types(hint)
+    return {}
 
 
 def _ancestry(hint: Any) -> Iterator[tuple[type, dict[Any, Any]]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from enum import Enum
 from inspect import formatannotation
 from itertools import combinations
 from types import NoneType, UnionType
@@ -18,7 +19,9 @@ from jmsclient.message.annotations import (
     is_from_library,
     is_subclass,
     is_typed_dict,
+    look_alike,
     resolve_alias,
+    sent_fields,
 )
 from jmsclient.message.xml_bodies import is_xml_model_type
 
@@ -43,13 +46,46 @@ def lossy_fields(hint: Any, seen: list[Any]) -> Iterator[str]:
         if str in keys and any(plain in keys for plain in (int, float, bool, NoneType)):
             yield f"keys of type {formatannotation(parts[0])} look alike in JSON"
     elif get_origin(hint) in (Union, UnionType):
-        models = [member for member in parts if is_from_library(member, "pydantic", "BaseModel")]
-        for first, second in combinations(models, 2):
-            if _hides_model(first, second):
+        for first, second in combinations(parts, 2):
+            are_models = all(is_from_library(member, "pydantic", "BaseModel") for member in (first, second))
+            if (
+                _hides_model(first, second)
+                if are_models
+                else is_dataclass(first) and all(map(sent_fields, (first, second))) and look_alike(first, second)
+            ):
                 form = "XML" if is_xml_model_type(first) else "JSON"
                 yield f"{formatannotation(first)} and {formatannotation(second)} look alike in {form}"
     for part in parts:
         yield from lossy_fields(part, seen)
+
+
+def strict_xml_models(hint: Any) -> list[str]:
+    """Return a warning for each pydantic-xml model in a type that would drop elements after an unexpected one."""
+    return [
+        f"{model.__name__} silently drops the optional or repeated XML elements that follow an unexpected one; "
+        'declare the class with search_mode="unordered", or with extra="forbid"'
+        for model in filter(is_xml_model_type, _nested_types(hint, []))
+        if isinstance(mode := model.__xml_search_mode__, Enum) and mode.value == "strict"  # the default, unlike the text "strict"
+        if model.model_config.get("extra") != "forbid" and any(map(_may_miss_elements, model.model_fields.values()))
+    ]
+
+
+def _nested_types(hint: Any, seen: list[Any]) -> list[Any]:
+    with suppress(NameError):  # an alias may name a type that is not defined yet
+        if (hint := resolve_alias(hint)) not in seen:
+            seen.append(hint)
+            for part in (*get_args(hint), *sent_fields(hint).values()):
+                _nested_types(part, seen)
+    return seen
+
+
+def _may_miss_elements(field: Any) -> bool:
+    locations = {marker.location.name for marker in (field, *field.metadata) if getattr(marker, "location", None)}
+    is_repeated = any(
+        is_subclass(part, list | set | frozenset) or part is ... for part in (field.annotation, *get_args(field.annotation))
+    )
+    is_element = "ATTRIBUTE" not in locations if locations else any(map(is_xml_model_type, _nested_types(field.annotation, [])))
+    return is_element and (is_repeated or not field.is_required())
 
 
 def _hides_model(first: Any, second: Any) -> bool:

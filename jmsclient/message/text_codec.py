@@ -27,6 +27,7 @@ _SUPPORTED_COMPRESSIONS = ("gzip", "x-gzip", "deflate", "zlib")
 _KNOWN_COMPRESSIONS = (*_SUPPORTED_COMPRESSIONS, "br", "zstd", "compress", "zip", "bzip2", "lz4", "snappy")
 _NOT_CHARSETS = ("undefined", "idna", "punycode", "unicode-escape", "raw-unicode-escape")
 """Python codecs that a sender must not select: they are not character sets, and some take quadratic time."""
+_JAVA_CHARSETS = {"windows-31j": "cp932", "cswindows31j": "cp932"}
 _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF32_LE, "utf-32"),  # must precede UTF-16 LE, whose byte order mark is a prefix of this mark
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -61,6 +62,13 @@ def decode_text(data: bytes, content_type: str | None, content_encoding: str | N
     return text.removeprefix(BOM)
 
 
+def decode_undeclared(data: bytes, content_type: str, content_encoding: str | None) -> str:
+    """Decode a body in the charset of `content_type`, unless the body itself names one. Raises MessageFormatError."""
+    data = _decompress(data, _parse(None, content_encoding)[1])
+    is_declared = data.startswith((codecs.BOM_UTF8, *dict(_BYTE_ORDER_MARKS))) or xml_text.encoding_of_bytes(data)
+    return decode_text(data, None if is_declared else content_type, None)
+
+
 def decode_utf8(data: bytes) -> str:
     """Decode UTF-8, or Java's modified UTF-8, which spells NUL and surrogate pairs differently. Raises UnicodeDecodeError."""
     try:
@@ -72,7 +80,8 @@ def decode_utf8(data: bytes) -> str:
 
 def as_bytes(text: str) -> bytes:
     """Encode XML in its declared encoding, and other text as UTF-8. Raises MessageFormatError."""
-    return _encode(*as_declared(text))
+    text, charset = as_declared(text)
+    return _encode(text, charset if charset == "utf-8" else _codec(charset))
 
 
 def as_declared(text: str) -> tuple[str, str]:
@@ -151,7 +160,7 @@ def _parse(content_type: str | None, content_encoding: str | None, charset: str 
 
 def _codec(charset: str) -> str:
     with suppress(ValueError, LookupError):
-        name = codecs.lookup(charset).name
+        name = codecs.lookup(_JAVA_CHARSETS.get(charset.lower(), charset)).name
         if name not in _NOT_CHARSETS:
             "".encode(name)  # raises LookupError for a codec that is not a text encoding, such as hex
             return name

@@ -6,26 +6,27 @@ MessageFormatError with the field's name but never its value, to keep bodies out
 
 from __future__ import annotations
 
-import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial, reduce
 from operator import or_
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
 
-from jmsclient.errors import MessageFormatError
+from jmsclient.errors import MessageFormatError, printable
 from jmsclient.message.annotations import class_of, is_dataclass, is_from_library, is_subclass, narrowest_first, resolve_alias
 from jmsclient.message.ccsid import decode_by_ccsid, unformatted_charset
 from jmsclient.message.content import Content, MessageKind
 from jmsclient.message.json_text import check_json_size, parse_json, to_json
-from jmsclient.message.text_codec import BOM, as_bytes, decode_text, names_charset
+from jmsclient.message.text_codec import BOM, as_bytes, decode_text, decode_undeclared, names_charset
 from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan, JsonNumber, type_name, with_article
-from jmsclient.message.xml_bodies import is_element_type, is_xml_model_type, is_xml_text, parse_xml, to_xml
+from jmsclient.message.validation_errors import describe_validation
+from jmsclient.message.xml_bodies import bare_xml, is_element_type, is_xml_model_type, is_xml_text, parse_xml
 
 JAVA_STREAM_HEADER = b"\xac\xed\x00\x05"
-_LINE_NUMBER = re.compile(r"\[line -?\d+]: ")
+_BINARY_KINDS = (MessageKind.BYTES, MessageKind.OBJECT)
+SOAP_CONTENT_TYPE = "SOAPJMS_contentType"
 
 
 def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
@@ -43,11 +44,11 @@ def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
         return lambda body: _to_builtin(body, hint)
     if is_element_type(hint):
         return parse_xml
-    plan = FieldPlan(_model_converter, [] if problems is None else problems)
+    plan = FieldPlan(model_converter, [] if problems is None else problems)
     if is_subclass(hint, Mapping) or is_dataclass(hint):
         return _body_converter(hint, plan) if plan.supports(hint) else None
     is_union = get_origin(hint) in (Union, UnionType)
-    if (convert := _model_converter(hint)) is not None:
+    if (convert := model_converter(hint)) is not None:
         xml_models = list(filter(is_xml_model_type, get_args(hint) if is_union else (hint,)))
         return _xml_model_converter(xml_models, convert) if xml_models else convert
     if not is_union:
@@ -58,16 +59,15 @@ def converter(hint: Any, problems: list[str] | None = None) -> Convert | None:
 
 def value_converter(hint: Any) -> Convert:
     """Return a function that converts a decoder's plain data. Unlike a body, that may be a list or a single value."""
-    convert_body, convert_field = converter(hint), FieldPlan(_model_converter, []).converter(hint)
+    convert_body, convert_field = converter(hint), FieldPlan(model_converter, []).converter(hint)
 
     def convert_value(value: Any) -> Any:
-        if convert_body is not None and isinstance(value, dict | str | bytes | None):
-            return convert_data(convert_body, value)
+        if convert_body is not None and isinstance(value, (dict, str, bytes, NoneType)):
+            return convert_body(value) if type(value) is dict else convert_data(convert_body, value)
         try:
             return convert_field(value)
         except FieldError as error:
-            location = f"field {_format_path(error.path)!r}" if error.path else "the body"
-            raise MessageFormatError(f"{location} {error.text}") from error.__cause__
+            raise body_error(error, hint) from error.__cause__
 
     return convert_value
 
@@ -80,41 +80,39 @@ def _xml_model_converter(models: list[Any], convert_json: Convert) -> Convert:
         if not is_xml_text(body):
             return convert_json(body)
         # pydantic-xml uses lxml if that is installed, so it gets text without a declaration, a DTD or comments.
-        text, problems = to_xml(parse_xml(body)), []
+        text, problems = parse_xml(body, bare_xml), []
         for model in models:
             try:
                 return model.from_xml(text)
             except validation_error as error:
-                problems.append(_LINE_NUMBER.sub("", _describe_without_values(error)))
+                problems.append(str(describe_validation(error)))
             except (parsing_error, SyntaxError) as error:
-                problems.append(str(error))
+                problems.append(printable(str(error), 1500))
         raise MessageFormatError(f"the body is invalid: {'; '.join(problems)}")
 
     return convert_body
 
 
-def _model_converter(hint: Any) -> Convert | None:
+def model_converter(hint: Any) -> Convert | None:
     """Return the converter of a msgspec Struct, a pydantic model or a union of pydantic models, and otherwise None."""
     is_union = get_origin(hint) in (Union, UnionType)
     if all(is_from_library(member, "pydantic", "BaseModel") for member in (get_args(hint) if is_union else (hint,))):
         pydantic = sys.modules["pydantic"]
         if is_union:
             adapter = pydantic.TypeAdapter(hint)
-            return _library_converter(
-                adapter.validate_python, adapter.validate_json, pydantic.ValidationError, _describe_without_values
-            )
-        return _library_converter(hint.model_validate, hint.model_validate_json, pydantic.ValidationError, _describe_without_values)
+            return _library_converter(adapter.validate_python, adapter.validate_json, pydantic.ValidationError)
+        return _library_converter(hint.model_validate, hint.model_validate_json, pydantic.ValidationError)
     if is_from_library(hint, "msgspec", "Struct"):
         msgspec = sys.modules["msgspec"]
         from_values = partial(msgspec.convert, type=hint, dec_hook=_model_in_struct)
         from_json = partial(msgspec.json.decode, type=hint, dec_hook=_model_in_struct)
-        return _library_converter(from_values, from_json, msgspec.DecodeError, str)
+        return _library_converter(from_values, from_json, msgspec.DecodeError)
     return None
 
 
 def _model_in_struct(hint: Any, value: Any) -> Any:
     """Convert a pydantic model in a Struct's field. Other values are left to msgspec's type check."""
-    convert = _model_converter(hint)
+    convert = model_converter(hint)
     return value if convert is None else convert(to_json(value))
 
 
@@ -161,12 +159,27 @@ def convert_content(convert: Convert, content: Content) -> Any:
     content_type = (wire and wire.content_type) or content.header("content_type")
     encoding = wire.content_encoding if wire else None
     try:
-        text = decode_text(body, content_type, encoding)
+        text = _soap_text(content, body, content_type, encoding) or decode_text(body, content_type, encoding)
     except MessageFormatError:  # the CCSID comes last, because many senders leave it at their queue manager's default
         if encoding or names_charset(content_type, None) or not (charset := unformatted_charset(content.properties())):
             raise
         text = decode_by_ccsid(body, charset)
     return convert(text)
+
+
+def _soap_text(content: Content, body: bytes, content_type: str | None, encoding: str | None) -> str | None:
+    """Decode a body in the charset that SOAP over JMS names in a property, if no header names one and the charset fits."""
+    try:
+        soap_type = content.properties().get(SOAP_CONTENT_TYPE)
+        applies = soap_type is not None and not names_charset(content_type, encoding)
+        return decode_undeclared(body, str(soap_type), encoding) if applies else None
+    except MessageFormatError:
+        return None
+
+
+def is_java_object(content: Content) -> bool:
+    """Return whether the body is a serialized Java object."""
+    return content.kind in _BINARY_KINDS and isinstance(body := content.body(), bytes) and body[:4] == JAVA_STREAM_HEADER
 
 
 def convert_data(convert: Convert, data: Any) -> Any:
@@ -185,7 +198,7 @@ def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> 
         return body
     if target is bytes and isinstance(body, str):
         return as_bytes(body)
-    if isinstance(body, str | bytes) and target is dict:
+    if target is dict and isinstance(body, str | bytes):
         try:
             value = parse_json(body, parse_float)
         except ValueError as error:
@@ -196,9 +209,7 @@ def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> 
     raise MessageFormatError(f"the body is {with_article(type_name(type(body)))}; expected {target.__name__}")
 
 
-def _library_converter(
-    from_values: Convert, from_json: Convert, error_type: type[Exception], describe: Callable[[Any], str]
-) -> Convert:
+def _library_converter(from_values: Convert, from_json: Convert, error_type: type[Exception]) -> Convert:
     """Return a converter that validates with pydantic or msgspec.
 
     The converter first tries the mode that suits the body (JSON or Python values), and then the other mode. A strict model reads
@@ -213,7 +224,7 @@ def _library_converter(
                 return from_json(body.removeprefix(BOM) if isinstance(body, str) else body)
             return from_values(_to_builtin(body, dict))
         except error_type as error:
-            problem = describe(error)  # keep only the description, because the error itself may contain values from the body
+            problem = describe_validation(error)  # the error itself may contain values from the body
         except (UnicodeError, RecursionError):
             problem = "it has invalid characters or is nested too deeply"
         values = _to_builtin(body, dict)
@@ -224,26 +235,25 @@ def _library_converter(
     return convert_body
 
 
-def _describe_without_values(error: Any) -> str:
-    """Format a pydantic validation error without the input values, which must stay out of logs."""
-    problems = error.errors(include_url=False, include_context=False, include_input=False)
-    return "; ".join(f"field {'.'.join(map(str, problem['loc']))!r}: {problem['msg']}" for problem in problems)
-
-
 def _body_converter(hint: Any, plan: FieldPlan) -> Convert:
     """Return a converter for a whole body, whose errors name the invalid field."""
     convert = plan.converter(hint)
     parse_float = JsonNumber if plan.has_decimals else None
-    type_suffix = "" if class_of(hint) is dict else f" of {class_of(hint).__name__}"
 
     def convert_body(body: Any) -> Any:
         try:
             return convert(_to_builtin(body, dict, parse_float))
         except FieldError as error:
-            location = f"field {_format_path(error.path)!r}{type_suffix}" if error.path else "the body"
-            raise MessageFormatError(f"{location} {error.text}") from error.__cause__
+            raise body_error(error, hint) from error.__cause__
 
     return convert_body
+
+
+def body_error(error: FieldError, hint: Any) -> MessageFormatError:
+    """Return the error for a body of this type, which names the invalid field."""
+    has_name = (is_dataclass(hint) or is_subclass(hint, Mapping)) and class_of(hint) is not dict
+    field = f"field {printable(_format_path(error.path), 500)!r}" + (f" of {class_of(hint).__name__}" if has_name else "")
+    return MessageFormatError(f"{field if error.path else 'the body'} {error.text}")
 
 
 def _format_path(path: list[str | int]) -> str:

@@ -28,7 +28,9 @@ from jmsclient.message.annotations import (
     narrowest_first,
     resolve_alias,
 )
+from jmsclient.message.java_bean import JavaBean
 from jmsclient.message.json_text import parse_json, to_json
+from jmsclient.message.validation_errors import describe_validation
 
 Convert = Callable[[Any], Any]
 
@@ -81,7 +83,7 @@ class JsonNumber(float):
 
 def _with_plain_floats(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _with_plain_floats(element) for key, element in value.items()}
+        return value if type(value) is JavaBean else {key: _with_plain_floats(element) for key, element in value.items()}
     if isinstance(value, list):
         return [_with_plain_floats(element) for element in value]
     return float(value) if isinstance(value, JsonNumber) else value
@@ -145,7 +147,10 @@ class FieldPlan:
             self.check_union(type_args)
             if (convert := self._model_converter(hint)) is not None:
                 return self._nested_model_converter(convert)
-            return _alternatives_converter([self.converter(member) for member in narrowest_first(type_args)], hint)
+            choose = _alternatives_converter([self.converter(member) for member in narrowest_first(type_args)], hint)
+            if date in type_args and datetime in type_args:  # `date` comes first, and would take a datetime at midnight
+                return lambda value: value if isinstance(value, datetime) else choose(value)
+            return choose
         if kind is Literal:
             self._conversions += any(isinstance(value, Enum) for value in type_args)
             return _literal_converter(type_args)
@@ -280,6 +285,8 @@ def _dataclass_converter(hint: Any, plan: FieldPlan) -> Convert:
         try:
             return target(**values)
         except (TypeError, ValueError) as error:
+            if problem := describe_validation(error):
+                raise FieldError(f"is not a valid {target.__name__}: {problem}", nested=True) from None
             raise FieldError(f"is not a valid {target.__name__}: {error}", nested=True) from error
 
     plan.cache[hint] = convert
@@ -364,11 +371,15 @@ def _instance_converter(target: type) -> Convert:
 def _text_converter(target: type, parse: Callable[[str], Any]) -> Convert:
     def convert(value: Any) -> Any:
         if isinstance(value, target):
-            return value
+            if target is not date or not isinstance(value, datetime):
+                return value
+            if value.time() != time.min:
+                raise FieldError("has a time of day, so its date depends on the time zone; take it as a datetime", nested=True)
+            return value.date()
         if target is Decimal and isinstance(value, int) and not isinstance(value, bool):
             return Decimal(value)
         if target is Decimal and isinstance(value, float) and math.isfinite(value):
-            value = value.digits if isinstance(value, JsonNumber) else repr(value)
+            value = value.digits if isinstance(value, JsonNumber) else str(value)
         if not isinstance(value, str):
             raise _type_mismatch(value, f"{target.__name__} as text")
         try:
@@ -437,4 +448,4 @@ def with_article(name: str) -> str:
 
 
 def type_name(kind: type) -> str:
-    return "None" if kind is NoneType else "float" if kind is JsonNumber else kind.__name__
+    return "None" if kind is NoneType else "float" if kind is JsonNumber else "dict" if kind is JavaBean else kind.__name__

@@ -8,14 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from io import StringIO
+from typing import Any
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.message.annotations import is_from_library
 from jmsclient.message.text_codec import BOM
-
-if TYPE_CHECKING:
-    from xml.etree.ElementTree import Element
 
 _PADDING = f"{BOM} \t\r\n"
 
@@ -39,8 +37,8 @@ def is_xml_text(body: object) -> bool:
     return isinstance(body, str) and body.lstrip(_PADDING).startswith("<")
 
 
-def parse_xml(body: object) -> Element:
-    """Return the root element of a text. Raises MessageFormatError.
+def parse_xml(body: object, parse: Callable[[str], Any] | None = None) -> Any:
+    """Check a text against the limits, and return its root element or the result of `parse`. Raises MessageFormatError.
 
     Bytes are refused, so that the caller decodes them with the charset of the message's headers or of the XML declaration.
     """
@@ -54,9 +52,22 @@ def parse_xml(body: object) -> Element:
     text = body.lstrip(_PADDING)
     try:
         XmlCheck(text).run()
-        return ElementTree.fromstring(text)  # noqa: S314  # checked in the line above
+        return (parse or ElementTree.fromstring)(text)
     except (ExpatError, ElementTree.ParseError, UnicodeError) as error:
         raise MessageFormatError(f"the body is not valid XML: {error}") from None
+
+
+def bare_xml(text: str) -> str:
+    """Rewrite a checked document without its declaration, DTD and comments. Unlike ElementTree, this keeps its prefixes."""
+    from xml.parsers import expat
+    from xml.sax.saxutils import XMLGenerator
+
+    parser, output = expat.ParserCreate(), StringIO()
+    writer: Any = XMLGenerator(output)
+    parser.StartElementHandler, parser.EndElementHandler = writer.startElement, writer.endElement
+    parser.CharacterDataHandler = writer.characters
+    parser.Parse(text, True)
+    return output.getvalue().replace("\r", "&#13;")
 
 
 def to_xml(value: Any) -> str:

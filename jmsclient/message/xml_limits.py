@@ -17,7 +17,10 @@ MAX_EXPANSION: Final = 1_000_000
 """The number of characters that entities and default attributes may add to a document."""
 MAX_NAMESPACE_LENGTH: Final = 500
 """ElementTree repeats a namespace's URI in each name."""
+MAX_NAME_CHARACTERS: Final = 20_000_000
+"""The total length of the different names in a document with namespaces."""
 
+_LONG_NAMES = f"the XML's different names, with their namespaces, have more than {MAX_NAME_CHARACTERS:,} characters"
 _PREDEFINED_ENTITIES = ("amp", "lt", "gt", "quot", "apos")
 _REFERENCE = re.compile(r"&([^ \t\r\n&;#<]+);")
 _LITERAL_TEXT = re.compile(r"<!--.*?(?:-->|\Z)|<!\[CDATA\[.*?(?:]]>|\Z)|<\?.*?(?:\?>|\Z)", re.DOTALL)
@@ -31,7 +34,7 @@ class XmlCheck:
         self._references: Counter[str] = Counter()
         self._entity_sizes = dict.fromkeys(_PREDEFINED_ENTITIES, 1)
         self._default_sizes: Counter[str] = Counter()
-        self._depth = self._nodes = self._declarations = self._expansion = 0
+        self._depth = self._nodes = self._declarations = self._expansion = self._longest_namespace = 0
 
     def run(self) -> None:
         """Raise MessageFormatError if the document exceeds a limit or needs another file, and ExpatError if it is malformed."""
@@ -44,6 +47,23 @@ class XmlCheck:
         parser.Parse(self._text, True)
         if self._references:  # if there is an external DTD, expat silently drops an unknown entity from an attribute
             self._size_of_references(_LITERAL_TEXT.sub("", self._text))
+        if self._nodes * self._longest_namespace > MAX_NAME_CHARACTERS:
+            self._measure_names()
+
+    def _measure_names(self) -> None:
+        """Parse the document again with namespaces, which is necessary only if it is large enough to exceed the limit."""
+        seen: set[str] = set()
+        length = 0
+
+        def add_names(name: str, attributes: dict[str, str]) -> None:
+            nonlocal length
+            seen.update(new := {name, *attributes} - seen)
+            if (length := length + sum(map(len, new))) > MAX_NAME_CHARACTERS:
+                raise MessageLimitError(_LONG_NAMES)
+
+        parser = expat.ParserCreate(namespace_separator="}")
+        parser.StartElementHandler = add_names
+        parser.Parse(self._text, True)
 
     def _declare_entity(self, name: str, is_parameter: bool, value: str | None, *_: object) -> None:
         if value is None or is_parameter:
@@ -82,9 +102,14 @@ class XmlCheck:
             raise MessageLimitError(f"the XML has more than {MAX_NODES:,} elements and attributes; take it as text or bytes")
         if name in self._default_sizes:
             self._expand(self._default_sizes[name])
-        for attribute, value in attributes.items():
-            if len(value) > MAX_NAMESPACE_LENGTH and attribute.startswith("xmlns"):
+        if attributes:
+            for attribute, value in attributes.items():
+                if "xmlns" in attribute and attribute.startswith("xmlns"):
+                    self._longest_namespace = max(self._longest_namespace, len(value))
+            if self._longest_namespace > MAX_NAMESPACE_LENGTH:
                 raise MessageLimitError(f"the XML has a namespace of more than {MAX_NAMESPACE_LENGTH} characters")
+            if len(attributes) * self._longest_namespace > MAX_NAME_CHARACTERS:  # expat would expand all of them at once
+                raise MessageLimitError(_LONG_NAMES)
 
     def _end_element(self, _name: str) -> None:
         self._depth -= 1

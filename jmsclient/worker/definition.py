@@ -100,7 +100,7 @@ class TriggerSettings(TypedDict, total=False):
     """How long to wait for a batch to fill. Default: 0."""
     id_from: str | Callable[..., Any] | None
     """The business key for duplicate detection: a JMESPath expression such as "body.order_id", a path such as
-    "xpath:.//OrderId", or a function of the message or its body. Default: the `uuid` property, else the message id."""
+    "xpath:Header/Id", or a function of the message or its body. Default: the `uuid` property, else the message id."""
     decode: Callable[[Message], Any] | None
     """A function that returns a message's body and does not block, such as those of `jmsclient.decoders`. Plain data from it is
     validated against the handler's annotation, and any other object is passed as it is. Default: None."""

@@ -25,7 +25,7 @@ from jmsclient.options import (
 )
 from jmsclient.settings import SettingsSource
 from jmsclient.transport.url_objects import url_text
-from jmsclient.trigger.declaration.binding import bind_handler, conversion_problems
+from jmsclient.trigger.declaration.binding import bind_handler, conversion_problems, xml_warnings
 from jmsclient.trigger.declaration.joins import Activation, JoinKind, JoinSpec
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.worker.definition import TriggerDefinition, TriggerSettings
@@ -216,7 +216,12 @@ class TriggerRegistry:
                 _check_signature(TriggerTables().apply(definition, imports=False))
             self._check_not_running(name)
             for problem in _body_problems(definition):
-                warnings.warn(f"{problem}, so a body may not arrive as it was sent; use another type, or set decode=", stacklevel=2)
+                warnings.warn(
+                    f"{problem}, so a body may not arrive as it was sent; use another type, or choose the class with decode=",
+                    stacklevel=2,
+                )
+            for warning in xml_warnings(function, settings.get("decode")):
+                warnings.warn(warning, stacklevel=2)
             self._add(name, definition)
             return function
 

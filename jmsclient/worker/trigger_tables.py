@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import pkgutil
 import re
+import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from difflib import get_close_matches
 from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any, get_type_hints
 
 from jmsclient.destination import parse_destination
@@ -54,10 +57,21 @@ def _parse_function_name(text: str) -> str | None:
     return text
 
 
-def _import_function(name: TableValue) -> object:
+def _resolve(name: str, handler: object) -> object:
+    """Find MODULE:FUNCTION. Prefer the running script to a second copy of it, whose classes the handler would not recognize."""
+    module, _, function = name.partition(":")
+    script = sys.modules["__main__"]
+    if module not in sys.modules or sys.modules.get(getattr(handler, "__module__", "")) is script:
+        with suppress(AttributeError, ValueError, OSError):
+            if (spec := find_spec(module)) and spec.origin and script.__file__ and Path(spec.origin).samefile(script.__file__):
+                return pkgutil.resolve_name(f"__main__:{function}")
+    return pkgutil.resolve_name(name)
+
+
+def _import_function(name: TableValue, handler: object) -> object:
     """Import the function that a table names. This happens only for a declared trigger, so other commands need no module."""
     try:
-        function = pkgutil.resolve_name(name.value)
+        function = _resolve(name.value, handler)
     except (ImportError, AttributeError, ValueError) as error:
         raise ConfigurationError(f"{name.origin}: {name.value} cannot be imported: {describe_error(error)}") from error
     if not callable(function):
@@ -125,7 +139,7 @@ class TriggerTables:
         settings |= definition.settings
         for key in FUNCTION_SETTINGS:
             if imports and key not in definition.settings and settings.get(key) is not None:
-                settings[key] = _import_function(values[key])
+                settings[key] = _import_function(values[key], definition.function)
         settings["options"] = with_defaults(settings["options"], values)
         retry = {key.removeprefix("retry."): entry for key, entry in values.items() if key.startswith("retry.")}
         if retry and "retry" not in settings:

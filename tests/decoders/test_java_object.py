@@ -7,11 +7,12 @@ import sys
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from jmsclient import ConfigurationError, Message, MessageFormatError, MessageKind, decoders
-from jmsclient.decoders import java_object
+from jmsclient.decoders import JavaBean, java_object
 from tests.support.java_objects import JAVA_OBJECTS
 
 VALUES = {
@@ -30,6 +31,7 @@ VALUES = {
     "numbers": [Decimal("-1234567890123456789012345678901234.50"), Decimal("0.00"), Decimal("1E+3"), -255],
     "uuid": UUID("f81d4fae-7dec-11d0-a765-00a0c91e6bf6"),
     "times": [datetime(1969, 12, 31, 23, 59, 59, 999000, UTC), datetime(2030, 1, 31, 12, 0, 0, 123456, UTC)],
+    "zoned": [datetime(2020, 3, 1, tzinfo=ZoneInfo("Europe/Berlin"))] * 2,
     "arrays": [b"\xff\0", b"", [[1], []], ["a"]],
     "enums": ["CLOSED", ["OPEN", "CLOSED"], {"OPEN": 1}],
     "lists": [["a"]] * 18,
@@ -42,8 +44,8 @@ ERRORS = {
     "swapped": "JavaObjects$Swapped writes its own format",
     "packed": "JavaObjects$Packed writes its own format",
     "external": "JavaObjects$External writes its own format",
-    "timestamp": "java.sql.Timestamp is not supported",
-    "duration": "java.time.Duration is not supported",
+    "period": "java.time.Period is not supported",
+    "uri": "java.net.URI is not supported",
     "far": "java.time.LocalDate is not a date in the years 1 to 9999",
     "class": "java.lang.Class is not supported",
     "surrogate": "java.lang.String is damaged, or has half a surrogate pair",
@@ -71,6 +73,22 @@ def test_unreadable_object_is_refused_with_the_reason(name):
         read(JAVA_OBJECTS[name])
 
 
+@pytest.mark.parametrize("name", ["shadow", "basket", "swapped", "packed", "external", "period", "uri", "far", "class"])
+def test_error_says_how_to_skip_the_class(name):
+    message = Message(JAVA_OBJECTS[name])
+    with pytest.raises(MessageFormatError) as caught:
+        java_object(message, skip=["other.*"])
+    assert java_object(message, skip=re.findall(r"skip=\['(.+)']", str(caught.value))) is None
+
+
+def test_values_behind_skipped_objects_are_read():
+    assert java_object(Message(JAVA_OBJECTS["mixed"]), skip=["JavaObjects$*", "java.time.Period"]) == [*[None] * 5, "end"]
+
+
+def test_unknown_zone_keeps_its_offset():
+    assert list(map(str, read(JAVA_OBJECTS["zoned"].replace(b"Berlin", b"Gotham")))) == ["2020-03-01 00:00:00+01:00"] * 2
+
+
 @pytest.mark.parametrize("name", ["order", "text", "arrays"])
 def test_truncated_or_extended_stream_is_refused(name):
     data = JAVA_OBJECTS[name]
@@ -81,7 +99,7 @@ def test_truncated_or_extended_stream_is_refused(name):
 
 def test_changed_byte_gives_plain_data_or_a_format_error():
     def is_plain(value):
-        if type(value) in (dict, list):
+        if type(value) in (dict, JavaBean, list):
             return all(map(is_plain, [*value, *value.values()] if isinstance(value, dict) else value))
         return isinstance(value, str | bytes | int | float | Decimal | UUID | date | None)
 

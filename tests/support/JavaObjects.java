@@ -8,6 +8,9 @@ import java.util.concurrent.*;
 public class JavaObjects {
     enum State { OPEN, CLOSED { } }
     record Line(String article, int quantity) implements Serializable {}
+    record Credit(float amount) implements Serializable {}
+    record Debit(float amount) implements Serializable {}
+    record Ledger(UUID id, List<Object> entries, Map<String, Object> last, Duration term) implements Serializable {}
     static class Document implements Serializable { String orderNo = "A-17"; }
     static class Order extends Document {
         BigDecimal total = new BigDecimal("12345678901234567.10");
@@ -60,14 +63,20 @@ public class JavaObjects {
             new Hashtable<>(map), new ConcurrentHashMap<>(map), Collections.singletonMap("a", "b"),
             Collections.unmodifiableMap(map), Collections.synchronizedMap(map));
         writeAll("empty", Collections.emptyList(), Collections.emptySet(), Collections.emptyMap(), List.of(), new HashMap<>());
+        Debit debit = new Debit(19.99f);
+        write("debit", debit);
+        write("ledger", new Ledger(new UUID(1, 2), List.of(debit, new Credit(19.99f)), Map.of("a", debit), Duration.ofDays(1)));
+        ZonedDateTime zoned = ZonedDateTime.parse("2020-03-01T00:00+01:00[Europe/Berlin]");
+        writeAll("zoned", zoned, GregorianCalendar.from(zoned));
 
         write("shadow", new Shadow());
         write("basket", new Basket());
         write("swapped", new Swapped());
         write("packed", new Packed());
         write("external", new External());
-        write("timestamp", new java.sql.Timestamp(1));
-        write("duration", Duration.ZERO);
+        write("period", Period.ZERO);
+        write("uri", java.net.URI.create("urn:a"));
+        writeAll("mixed", new Packed(), new External(), new Swapped(), new Basket(), Period.ZERO, "end");
         write("far", LocalDate.MAX);
         write("class", String.class);
         write("hangul", List.of("\ud55c\ud83d\ude00\ud000\ud7ff", '\ud55c', 0xed959c, new byte[] {-19, -107, -100}));

@@ -17,13 +17,13 @@ from types import NoneType, UnionType
 from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from jmsclient.aio import Session as AsyncSession
-from jmsclient.decoders.type_decoder import Decoder
+from jmsclient.decoders.type_decoder import Decoder, TypeDecoder
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import logger_of
 from jmsclient.history.contract import HistoryTransaction, TransactionStyle
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
-from jmsclient.message.lossy_fields import lossy_fields
+from jmsclient.message.lossy_fields import lossy_fields, strict_xml_models
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.typed_fields import Convert
 from jmsclient.message.xml_bodies import is_element_type
@@ -399,6 +399,12 @@ def conversion_problems(function: Callable[..., Any]) -> list[str]:
             converter(body, problems)
             problems += lossy_fields(body, [])
     return [f"handler {_name(function)}: {problem}" for problem in dict.fromkeys(problems)]
+
+
+def xml_warnings(function: Callable[..., Any], decode: Decoder | None) -> list[str]:
+    """Return the warnings about a valid handler's XML models, except those that its `by_type` has given."""
+    given = decode.warnings if isinstance(decode, TypeDecoder) else ()
+    return [warning for hint in _filled_types(function) for warning in strict_xml_models(hint) if warning not in given]
 
 
 def _filled_types(function: Callable[..., Any]) -> list[Any]:

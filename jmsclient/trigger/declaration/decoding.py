@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import date
+from datetime import date, time, timedelta
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
+from jmsclient.decoders.data_converter import DataConverter
 from jmsclient.decoders.type_decoder import Decoder, TypeDecoder
 from jmsclient.errors import MessageFormatError, describe_error
 from jmsclient.message import Message
 from jmsclient.message.limits import MessageLimitError
-from jmsclient.message.typed_bodies import value_converter
+from jmsclient.message.validation_errors import describe_validation
 from jmsclient.system.fork import call_contained
 
-_PLAIN_TYPES = (dict, list, str, bytes, int, float, type(None), Decimal, UUID, date)
+_PLAIN_TYPES = (dict, list, str, bytes, int, float, type(None), Decimal, UUID, date, time, timedelta)
 
 
 def is_plain_data(value: object) -> bool:
@@ -25,14 +26,14 @@ def is_plain_data(value: object) -> bool:
 
 def decoded_argument(decode: Decoder, hint: Any, *, for_key: bool) -> Callable[[Message, object], Any]:
     """Return the argument that passes a message's decoded body to a parameter with this annotation."""
-    convert, read = value_converter(hint), decode_for_key if for_key else _call_decoder
+    convert, read = DataConverter(hint).convert, decode_for_key if for_key else _call_decoder
 
     def argument(message: Message, _: object) -> Any:
         body = read(decode, message)
         # If `by_type` has chosen `dict` or `str`, a union must not turn the body into one of its other members.
         if not is_plain_data(body) or (isinstance(decode, TypeDecoder) and decode.chooses_type(message)):
             return body
-        return convert(body)
+        return convert(body, message)
 
     return argument
 
@@ -56,7 +57,11 @@ def decode_for_key(decode: Decoder, message: Message) -> Any:
 def _call_decoder(decode: Decoder, message: Message) -> Any:
     try:
         return call_contained(decode, message)
-    except MessageFormatError:
-        raise
     except Exception as error:
-        raise MessageFormatError(f"the body is invalid: decode raised {type(error).__name__}: {describe_error(error)}") from error
+        if (problem := describe_validation(error)) is None:
+            if isinstance(error, MessageFormatError):
+                raise
+            raise MessageFormatError(
+                f"the body is invalid: decode raised {type(error).__name__}: {describe_error(error)}"
+            ) from error
+    raise MessageFormatError(f"the body is invalid: {problem}")  # without its cause, whose traceback would show values

@@ -6,10 +6,11 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from datetime import date
+from datetime import date, time
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from importlib.util import find_spec
 from typing import Any
 from uuid import UUID
 
@@ -19,7 +20,7 @@ from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.json_text import parse_json
 from jmsclient.message.limits import MessageLimitError
-from jmsclient.message.typed_bodies import convert_data
+from jmsclient.message.typed_bodies import convert_data, is_java_object
 from jmsclient.system.fork import call_contained
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.binding import bind_key_function, body_argument
@@ -135,7 +136,7 @@ def _as_text(value: object, label: str, depth: int = 0) -> str:
         case float() | Decimal() if (number := Decimal(str(value))).is_finite() and abs(number.adjusted()) < 400:
             text = f"{number:f}"
             return text.rstrip("0").rstrip(".") if "." in text else text
-        case UUID() | date():
+        case UUID() | date() | time():
             return str(value)
         case bytes() if value:
             return value.hex()
@@ -200,7 +201,14 @@ def _compile(setting: str, expression: str, decode: Decoder | None) -> KeyFuncti
 
     def extract_decoded(message: Message) -> str:
         if not is_plain_data(body := decode_for_key(decode, message)):
-            return extract(message)
+            try:
+                return extract(message)
+            except MessageFormatError:
+                if not is_java_object(message.content) or find_spec("javaobj") is None:
+                    raise
+            from jmsclient.decoders.java_stream import readable_values  # needs an extra
+
+            body = decode_for_key(readable_values, message)
         if isinstance(body, str | bytes):
             try:
                 body = convert_data(_parse_json, body)

@@ -24,7 +24,7 @@ class AmbiguousId(tuple[str, str]):
     __slots__ = ()
 
 
-class ElementId(tuple[str, str]):  # noqa: SLOT001  # a tuple cannot have slots for attributes
+class ElementId(tuple[str, str]):
     """The history id and source of an `ElementKey`."""
 
     earlier: AmbiguousId | None

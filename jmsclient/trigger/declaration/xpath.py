@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from jmsclient.decoders.type_decoder import Decoder
 from jmsclient.errors import ConfigurationError
+from jmsclient.events import logger_of
 from jmsclient.message import Message
 from jmsclient.message.typed_bodies import convert_content, convert_data
 from jmsclient.message.xml_bodies import parse_xml
 from jmsclient.trigger.declaration.decoding import decode_for_key
+from jmsclient.trigger.declaration.xml_keys import WHITE_SPACE, element_key
 
 PREFIX = "xpath:"
 _FINAL_ATTRIBUTE = re.compile(r"(?:(.+)/)?@((?:\{[^}*]+\})?[\w.-]+)")
 _PREDICATE_OR_NAMESPACE = re.compile(r"""\[(?:'[^']*'|"[^"]*"|[^]'"])*]|\{[^}]*}""")
 _STEPS = re.compile(r"[^\s/|@:()\[\]{}=]+(//?[^\s/|@:()\[\]{}=]+)*")
 """A path without its predicates and namespaces. ElementTree would read other XPath syntax as a name that never matches."""
+_POSITION = re.compile(r"\[\s*(?:(\d+)|last\s*\(\)\s*(-\d+)?)\s*]")
+_STEP = re.compile(r"""\[(?:'[^']*'|"[^"]*"|[^]'"])*]|/*(?:\{[^}]*})?[^/\[]+""")
+_DIFFERENT_MATCHES = (
+    "%s=%r matches different values in one message, and only the first is the key; give the full path of one element"
+)
 
 
 def is_xpath(source: object) -> bool:
@@ -26,7 +34,7 @@ def is_xpath(source: object) -> bool:
 
 
 def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Callable[[Message], str | None]:
-    """Return a function that gives the text of the first match, or None. Raises ConfigurationError."""
+    """Return a function that gives the key of the first match, or None. Raises ConfigurationError."""
     from xml.etree.ElementTree import Element  # imported here to keep startup fast
 
     path, attribute = expression.removeprefix(PREFIX).strip(), None
@@ -40,19 +48,48 @@ def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Call
     if not is_valid:
         raise ConfigurationError(
             f"{setting}={expression!r} is not a path that ElementTree supports. Start below the root element, and write a "
-            "namespace as {URI} or {*}, as in 'xpath:.//{*}OrderId' or 'xpath:Header/@id'"
+            "namespace as {URI} or {*}, as in 'xpath:{*}Header/{*}OrderId' or 'xpath:Header/@id'"
         )
+    steps = _STEP.findall(f"/{path}") if _POSITION.search(path) else None
+    has_warned = False
 
     def find(message: Message) -> str | None:
+        nonlocal has_warned
         root: Any = None if decode is None else decode_for_key(decode, message)
         if isinstance(root, str | bytes):
             root = convert_data(parse_xml, root)
         elif not hasattr(root, "iterfind"):
             root = decode_for_key(_root_element, message)
-        texts = ("".join(element.itertext()) if attribute is None else element.get(attribute) for element in root.iterfind(path))
-        return next((text.strip(" \t\r\n") for text in texts if text is not None), None)
+        matches = root.iterfind(path) if steps is None else _follow(steps, root)
+        if attribute is None:
+            keys: Iterator[str] = map(element_key, matches)
+        else:
+            keys = (text.strip(WHITE_SPACE) for element in matches if (text := element.get(attribute)) is not None)
+        key = next(keys, None)
+        if not has_warned and any(other != key for other in keys):
+            has_warned = True
+            logger_of("trigger").warning(_DIFFERENT_MATCHES, setting, expression)
+        return key
 
     return find
+
+
+def _follow(steps: list[str], root: Any) -> list[Any]:
+    """Find the matches of a path step by step, because ElementTree takes quadratic time for a position such as `[1]`."""
+    parents, matches = {child: parent for parent in root.iter() for child in parent}, [root]
+    for step in steps:
+        if position := _POSITION.fullmatch(step):
+            index = int(position[1] or position[2] or 0) - 1
+            siblings = defaultdict(list)
+            for child, parent in parents.items():
+                siblings[parent, child.tag].append(child)
+            chosen = {group[index] for group in siblings.values() if -len(group) <= index < len(group)}
+            matches = [element for element in matches if element in chosen]
+        elif step == "/..":
+            matches = list(dict.fromkeys(parents[element] for element in matches if element in parents))
+        else:
+            matches = list(dict.fromkeys(found for element in matches for found in element.iterfind(f".{step}")))
+    return matches
 
 
 def _root_element(message: Message) -> Any:

@@ -25,6 +25,7 @@ from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
+from jmsclient.trigger.declaration.xml_keys import AmbiguousId
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.execution.dead_letters import PUT_BACK, failed_run
 from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, SEND_RETRY_DELAY, SEPARATE_KEY_REASONS, Disposal
@@ -106,8 +107,15 @@ class DuplicatePolicy:
 
         `reply` is None if the message was not claimed, because the trigger has no history or does not check this message.
         """
-        if item.earlier_key is not None and reply is not None and reply.done and (yield from self._adopt_earlier_key(item)):
-            return (yield from self._claim_again(item))
+        if item.earlier_key is not None and reply is not None and reply.done:
+            if isinstance(item.earlier_key, AmbiguousId):
+                if (yield from self._may_have_run_earlier(item, item.earlier_key, reply)):
+                    if not self._declaration.durable:  # the message is dead-lettered, which would leave its claim behind
+                        item.claimed, item.renew_at = False, None
+                        yield QueryHistory(Release(**self._context.commands.key(item)))
+                    return (yield from self.in_doubt(item, "key_changed"))
+            elif (yield from self._adopt_earlier_key(item)):
+                return (yield from self._claim_again(item))
         if self.suspects is not None and reply is not None and self._is_suspect(item, reply.entry):
             self.suspects.append(item.arrival)
         if reply is not None and reply.done:
@@ -155,6 +163,15 @@ class DuplicatePolicy:
         yield QueryHistory(Release(**key))
         item.id, item.source = id_, source
         return True
+
+    def _may_have_run_earlier(self, item: WorkItem, earlier: AmbiguousId, claim: Reply) -> Generator[QueryHistory, Any, bool]:
+        """Return whether the history knows a claimed message only by a key that it may share with other messages."""
+        # Of the entries under the new key, only a failed run counts, because a worker may have stopped before it could park.
+        if claim.entry is not None and item.failed_run is not None:
+            return False
+        reply = yield QueryHistory(Abandon(**{**self._context.commands.key(item), "id": earlier[0]}))  # only reads the entry
+        run = failed_run(item.arrival.content.properties())  # a requeued dead letter can prove that the entry is its own
+        return reply.entry is not None and not (run and reply.entry.is_left_by(run))
 
     def _is_suspect(self, item: WorkItem, entry: Entry | None) -> bool:
         """Return whether a repeated run of the message was abandoned too.
@@ -439,7 +456,7 @@ class DuplicatePolicy:
         stays_parked = reason == "parked" and item.entry is not None and item.entry.reason in ("timeout", PUT_BACK)
         policy = self._declaration.policy if item.parked is None and not stays_parked else "park"
         # Only an explicit body check follows `in_doubt`, because "run" would repeat a resend whose body has changed (TR-47).
-        if reason == "id_reused" and self._declaration.options.body_check is None:
+        if reason == "key_changed" or (reason == "id_reused" and self._declaration.options.body_check is None):
             policy = "park" if self._declaration.durable or item.parked is not None else "dead_letter"
         # A message of a join cannot run alone, and its join set already has another message from the same destination.
         if policy == "run" and reason == "join_taken":

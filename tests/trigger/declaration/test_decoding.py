@@ -1,17 +1,18 @@
 """Triggers with `decode=`: validation, batches, joins, keys, `by_type` and the settings file."""
 
+import subprocess
 import sys
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from fractions import Fraction
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
-from pydantic import BaseModel, RootModel, create_model
+from pydantic import AfterValidator, BaseModel, Discriminator, RootModel, TypeAdapter, create_model
 
-from jmsclient import ConfigurationError, Message, MessageKind, Retry, TriggerOptions, Worker
+from jmsclient import ConfigurationError, Message, MessageFormatError, MessageKind, Retry, TriggerOptions, Worker
 from jmsclient.decoders import by_type, java_object
 from tests.support.java_objects import JAVA_OBJECTS
 from tests.support.typed_triggers import error_texts, recording_worker
@@ -233,3 +234,60 @@ def test_models_with_a_discriminating_field_cause_no_warning(jms):
     jms.run(worker)
     jms.send("in", second())
     assert (error_texts(jms), bodies) == ([], [second()])
+
+
+def wrapping_decoder(message):
+    try:
+        return Opened(**message.body)
+    except ValueError as error:
+        raise MessageFormatError(f"bad claim: {error}") from error
+
+
+TAGGED = Annotated[create_model("A", kind=(Literal["a"], ...)) | create_model("B", kind=(Literal["b"], ...)), Discriminator("kind")]
+
+
+@pytest.mark.parametrize("id_from", [None, "body.kind"])
+@pytest.mark.parametrize(
+    "decode",
+    [
+        wrapping_decoder,
+        lambda message: Opened(**message.body),
+        lambda message: TypeAdapter(TAGGED).validate_python(message.body),
+        lambda message: TypeAdapter(dict[str, Annotated[str, AfterValidator(lambda text: int(text) + 1)]]).validate_python(
+            message.body
+        ),
+        lambda message: msgspec.convert(message.body, dict[str, Literal["a"]]),
+    ],
+)
+def test_validation_error_of_a_decoder_shows_no_values(jms, caplog, decode, id_from):
+    jms.run(recording_worker(Any, decode=decode, id_from=id_from)[0])
+    jms.send("in", {"kind": "asthma"})
+    (text,) = error_texts(jms)
+    assert text.startswith(("the body is invalid: field", "the body is invalid: Invalid enum value - at"))
+    assert text in caplog.text
+    assert "asthma" not in caplog.text
+
+
+SCRIPT = """
+from jmsclient import Worker
+from jmsclient.testing import Jms
+worker = Worker()
+def decode(message):
+    return __name__
+@worker.trigger("in")
+def handle(module: str):
+    print(module)
+if __name__ == "__main__":
+    with Jms() as jms:
+        jms.run(worker)
+        jms.send("in", "text")
+        jms.settled()
+"""
+
+
+@pytest.mark.slow
+def test_settings_file_finds_a_decoder_in_the_running_script(tmp_path, monkeypatch):
+    (tmp_path / "app.py").write_text(SCRIPT)
+    (tmp_path / "settings.toml").write_text('[triggers.in]\ndecode = "app:decode"')
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(tmp_path / "settings.toml"))
+    assert subprocess.check_output([sys.executable, "app.py"], cwd=tmp_path, text=True, timeout=60) == "__main__\n"

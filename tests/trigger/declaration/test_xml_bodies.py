@@ -1,12 +1,13 @@
 """XML as a handler's body, as a sent body and as the source of a key."""
 
 import gzip
-from xml.etree.ElementTree import Element, fromstring
+from xml.etree.ElementTree import Element, fromstring, register_namespace
 
 import pytest
-from pydantic_xml import BaseXmlModel, element
+from pydantic_xml import BaseXmlModel, attr, element, wrapped
 
 from jmsclient import ConfigurationError, Delivery, Message, MessageFormatError, Worker, connect
+from jmsclient.decoders import by_type
 from jmsclient.message import xml_limits
 from jmsclient.trigger.declaration.binding import bind
 from jmsclient.trigger.declaration.keys import key_function
@@ -134,7 +135,7 @@ def test_external_file_is_never_loaded(tmp_path, hint, doctype):
         (".//{*}Id", "2"),
         ("{urn:a}Tx/@{http://b/c}no", "3"),
         ("*[@to='a/@b']/{*}Id", "4"),
-        ("{urn:a}Tx[last()]", "4"),
+        ("{urn:a}Tx[last()]/*", "4"),
     ],
 )
 def test_xpath_selects_the_first_match(path, key):
@@ -150,3 +151,78 @@ def test_unsupported_xpath_is_refused(path):
 @pytest.mark.parametrize(("decoded", "key"), [(ORDER.encode(), "Zoë"), (fromstring(ORDER), "Zoë"), ({}, "raw"), (object(), "raw")])
 def test_xpath_reads_decoded_xml_or_else_the_raw_body(decoded, key):
     assert key_function("id_from", "xpath:name", lambda message: decoded)(Message("<a><name>raw</name></a>")) == key
+
+
+def model_with(hint, field, **options):
+    class Basket(BaseXmlModel, **options):
+        item: hint = field
+
+    return Basket
+
+
+@pytest.mark.parametrize(
+    ("hint", "field"), [(int, element(default=0)), (list[int], element()), (Order | None, None), (int, wrapped("a", default=0))]
+)
+def test_model_that_would_drop_elements_causes_one_warning(hint, field):
+    basket = model_with(hint, field)
+    for declare in (
+        lambda: recording_worker(basket),
+        lambda: recording_worker(list[model_with(list[basket], element(), search_mode="unordered")], batch=2),
+        lambda: recording_worker(basket, decode=by_type({"basket": basket})),
+        lambda: by_type({"order": Order}, default=basket),
+    ):
+        with pytest.warns(UserWarning, match="Basket .*search_mode") as caught:
+            declare()
+        assert len(caught) == 1
+
+
+def test_model_that_has_chosen_or_has_no_optional_element_causes_no_warning(recwarn):
+    for options in ({"search_mode": "unordered"}, {"search_mode": "strict"}, {"extra": "forbid"}):
+        recording_worker(model_with(int, element(default=0), **options))
+    recording_worker(model_with(int, attr(default=0)))
+    assert not recwarn.list
+
+
+def test_registered_default_namespace_does_not_hide_unqualified_children(monkeypatch):
+    basket = model_with(str, element(default=""), tag="{urn:shop}Basket")
+    monkeypatch.setitem(register_namespace._namespace_map, "urn:shop", "")
+    assert Message('<s:Basket xmlns:s="urn:shop"><item>a&#13;&lt;</item></s:Basket>').get_body(basket).item == "a\r<"
+
+
+@pytest.mark.parametrize(
+    ("body", "charset", "headers"),
+    [
+        (ORDER.encode("latin-1"), "ISO-8859-1", {}),
+        (ORDER.encode("utf-16-be"), '"UTF-16BE"', {}),
+        (gzip.compress(ORDER.encode("cp500"), mtime=0), "IBM500", {"content_encoding": "gzip", "content_type": "text/xml"}),
+        (ORDER.encode(), "ISO-8859-1", {"content_type": "text/xml; charset=utf-8"}),
+        (declared("UTF-8").encode(), "ISO-8859-1", {}),
+        (ORDER.encode("utf-8-sig"), "ISO-8859-1", {}),
+        (ORDER.encode(), "unknown", {}),
+    ],
+)
+def test_soap_charset_applies_if_nothing_else_names_one(body, charset, headers):
+    message = Message(body, properties={"SOAPJMS_contentType": f"text/xml; charset={charset}"}, **headers)
+    assert message.get_body(Order).name == "Zoë"
+
+
+def test_windows_31j_is_read_and_written():
+    text = declared("Windows-31J").replace("Zoë", "①髙")
+    assert Message(text.encode("cp932")).get_body(Order).name == "①髙"
+    assert Message(text).get_body(bytes | None) == text.encode("cp932")
+
+
+def test_error_names_only_the_first_invalid_items():
+    with pytest.raises(MessageFormatError, match=r"'item.9': [^;]*; and 490 more$"):
+        Message(f"<Basket>{'<item>x</item>' * 500}</Basket>").get_body(model_with(list[int], element()))
+
+
+@pytest.mark.parametrize("child", ["<p:t{0}/>", '<t p:a{0}=""/>', '<t xmlns="{1}{0}"/>'])
+def test_only_different_names_count_towards_their_limit(monkeypatch, child):
+    def parse(numbers):
+        return Message(f'<a xmlns:p="{"x" * 400}">{"".join(child.format(n, "x" * 400) for n in numbers)}</a>').get_body(Element)
+
+    monkeypatch.setattr(xml_limits, "MAX_NAME_CHARACTERS", 5000)
+    assert len(parse([1] * 50)) == 50
+    with pytest.raises(MessageFormatError, match="different names"):
+        parse(range(50))
