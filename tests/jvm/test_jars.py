@@ -1,15 +1,17 @@
-"""`jmsclient jars`, against a repository on this machine and a stand-in for `mvn`."""
+"""`jmsclient jars`, against a repository on this machine and a stand-in for `mvn`, and the backend's own jars."""
 
 import hashlib
 import os
 import re
 import shutil
+import subprocess
 import sys
 import threading
 import zipfile
 from base64 import b64encode
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +20,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_jvm import clients
 from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient
 from jmsclient_jvm.settings import expand_classpath
+from tests.support.brokers.launching import conda_prefix
 
 PINNED = {client.names[0]: client for client in CLIENTS if not client.installation}
 FILES = ["api-1.0.jar", "client-1.0.jar"]
@@ -175,3 +178,22 @@ def test_every_downloadable_jar_is_pinned():
     assert list(PINNED) == ["ibmmq", "artemis", "openwire"]
     for client in PINNED.values():
         assert all(jar.version and re.fullmatch("[0-9a-f]{64}", jar.sha256) for jar in client.jars)
+
+
+def digests(jar):
+    with zipfile.ZipFile(jar) as archive:
+        return {name: hashlib.sha256(archive.read(name)).hexdigest() for name in archive.namelist()}
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("jar", "goal"), [("reader.jar", "jar"), ("support.jar", "support-jar")])
+def test_committed_jar_equals_a_new_build(tmp_path, monkeypatch, jar, goal):
+    root, folder = Path(__file__).parents[2], "backends/jmsclient_jvm/java"
+    if "javac 17" not in subprocess.getoutput("javac -version"):  # other versions generate other byte code
+        monkeypatch.setenv("PATH", str(conda_prefix("openjdk", "17") / "bin"), prepend=os.pathsep)
+    monkeypatch.setenv("MAKEFLAGS", "")
+    shutil.copytree(root / folder, tmp_path / folder, ignore=shutil.ignore_patterns("*.jar"))
+    subprocess.run(["make", "-f", root / "Makefile", goal], cwd=tmp_path, check=True)
+    assert digests(root / folder / jar) == digests(tmp_path / folder / jar), f"run `make {goal}` with JDK 17"
