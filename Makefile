@@ -13,12 +13,14 @@ VENV := .venv
 BIN := $(VENV)/bin
 
 # Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
-# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the Java extras, which `dev` includes.
+# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the Java extras and a history's driver, which `dev` includes.
 STAMP := $(VENV)/.installed
 QUICK_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-test)
 DEMO_STAMP := $(firstword $(wildcard $(QUICK_STAMP)) $(VENV)/.installed-library)
 JVM_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-jvm)
+HISTORIES_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-histories)
 $(VENV)/.installed-jvm: EXTRAS := [java-objects,jvm]
+$(VENV)/.installed-histories: EXTRAS := [mysql,postgresql,redis]
 $(VENV)/.installed: EXTRAS := [dev]
 $(VENV)/.installed-test: EXTRAS := [test]
 
@@ -41,7 +43,7 @@ help:  ## list the targets
 
 setup: $(STAMP)  ## create .venv with all development tools
 
-$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.installed-library: pyproject.toml
+$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.installed-histories $(VENV)/.installed-library: pyproject.toml
 	@test -n "$(PYTHON)" || { echo "make: no Python 3.11 or later found; install one, or give PYTHON=/path/to/python" >&2; exit 1; }
 	@test -x $(BIN)/pip || { echo "making $(VENV) with $(PYTHON), once"; $(PYTHON) -m venv $(VENV); } || \
 		{ echo "make: $(PYTHON) cannot make a virtual environment; on Debian: apt-get install python3-venv" >&2; exit 1; }
@@ -50,18 +52,20 @@ $(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.insta
 	@$(if $(filter [dev] [test],$(EXTRAS)),PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only >/dev/null || true)
 	@touch $@
 
-demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departures once each while the worker is killed three times
+demo: $(if $(value HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departures once each while the worker is killed three times
 	@# Not echoed: a broker's URL may have a password.
 	@$(BIN)/jmsclient demo $(if $(SEED),--seed '$(SEED)') $(if $(BROKER),--broker '$(BROKER)') \
 		$(if $(HISTORY),--history '$(HISTORY)') $(if $(KEEP),--keep '$(KEEP)')
 
 # The values are passed unexpanded and through the environment, because a password may contain `$` or quotes.
-unexport URL QUEUES TOPIC
+unexport URL QUEUES TOPIC HISTORY SPECIAL
 acceptance: export ACCEPTANCE_URL := $(value URL)
 acceptance: export ACCEPTANCE_QUEUES := $(value QUEUES)
 acceptance: export ACCEPTANCE_TOPIC := $(value TOPIC)
 acceptance: export ACCEPTANCE_SCENES := $(value SCENES)
-acceptance: $(JVM_STAMP)  ## test workers on your own server: URL=... QUEUES=A,B,C [TOPIC=T]
+acceptance: export ACCEPTANCE_HISTORY := $(value HISTORY)
+acceptance: export ACCEPTANCE_SPECIAL := $(value SPECIAL)
+acceptance: $(JVM_STAMP) $(if $(value HISTORY),$(HISTORIES_STAMP))  ## test workers on your own server: URL=... QUEUES=A,B,C [TOPIC=T] [HISTORY=URL]
 	@$(BIN)/python -m tests.acceptance
 
 # The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. Some tests wait for timers
@@ -97,7 +101,7 @@ simulate: SCHEDULES ?= 1000000
 simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one
 	$(BIN)/python -m tests.scenarios.simulation $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
 
-# The jar is committed, so that installing needs no compiler. It includes its source, which a test compares with the current one.
+# The jar is committed, so that installing needs no compiler. Build it with JDK 17, because a test compares it with such a build.
 jar:  ## rebuild the JVM backend's reader.jar; needs a JDK
 	cd backends/jmsclient_jvm/java && javac --release 11 -d build *.java && \
 		jar --create --no-manifest --file reader.jar *.java -C build . && rm -r build

@@ -16,11 +16,11 @@ from tests.acceptance.catalogue import all_scenes
 from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, SCENE_TIMEOUT, STEP_TIMEOUT, Result, Runner
 from tests.acceptance.target import Target
 
-USAGE = "usage: make acceptance URL=... QUEUES=A,B,C [TOPIC=T] [SCENES=WORD,WORD]"
+USAGE = "usage: make acceptance URL=... QUEUES=A,B,C [TOPIC=T] [HISTORY=URL] [SPECIAL=KIND=QUEUE,...] [SCENES=WORD,WORD]"
 LOG = Path("build/acceptance.log")
-TIME_FOR_SCENES = 590 - 2 * STEP_TIMEOUT
+TIME_FOR_SCENES = 590 - 3 * STEP_TIMEOUT
 """Seconds after which only the last clean-up runs, so that the whole run takes less than ten minutes."""
-RESERVE_PER_SCENE = 8
+RESERVE_PER_SCENE = 5
 """Seconds that a hanging scene must leave for each later scene."""
 
 
@@ -34,7 +34,14 @@ def read_target():
         raise ConfigurationError(USAGE)
     if topic and "://" not in topic:
         topic = f"topic:///{topic}"
-    return Target(url=url, queues=tuple(name.strip() for name in queues.split(",")), topic=topic or None)
+    special = [entry.partition("=") for entry in argument("SPECIAL").split(",") if entry]
+    return Target(
+        url=url,
+        queues=tuple(name.strip() for name in queues.split(",")),
+        topic=topic or None,
+        history_url=argument("HISTORY") or None,
+        special_queues={kind.strip(): name.strip() for kind, _, name in special},
+    )
 
 
 def selected_scenes():
@@ -52,7 +59,7 @@ def run_scenes(runner, names, deadline):
             runner.recover(deadline)
             if (remaining := deadline - time.monotonic()) < RESERVE_PER_SCENE:
                 break
-            share = max(remaining - RESERVE_PER_SCENE * (len(names) - number), 2 * RESERVE_PER_SCENE)
+            share = max(remaining - RESERVE_PER_SCENE * (len(names) - number), 4 * RESERVE_PER_SCENE)
             results[name] = runner.run(name, min(SCENE_TIMEOUT, share, remaining))
             print(f"{number}/{len(names)} {name.replace('_', ' ')}: {results[name].outcome}", file=sys.stderr)
     except KeyboardInterrupt:
@@ -72,8 +79,9 @@ def report(provider, results):
     for name, result in results.items():
         detail = textwrap.shorten(result.detail, 400).replace("|", r"\|")
         lines.append(f"| {name.replace('_', ' '):{width}} | {result.outcome:14} | {detail:6} |")
-    counts = Counter(result.outcome for result in results.values())
-    return "\n".join([*lines, "", ", ".join(f"{counts[outcome]} {outcome}" for outcome in (PASSED, FAILED, NOT_APPLICABLE))])
+    counts = Counter(dict.fromkeys((PASSED, FAILED, NOT_APPLICABLE), 0))
+    counts.update(result.outcome for result in results.values())
+    return "\n".join([*lines, "", ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
 
 
 def write_log(results):
@@ -89,14 +97,23 @@ def main():
         target, names = read_target(), selected_scenes()
         with tempfile.TemporaryDirectory() as folder, Runner(target, Path(folder)) as runner:
             results = run_scenes(runner, names, deadline)
+            strays = runner.stray_queues()
     except (JmsClientError, KeyboardInterrupt) as error:
         print(f"acceptance: {str(error) or 'interrupted; the queues may still have test messages'}", file=sys.stderr)
         return 2
-    remedies = {"purge": "empty the queues", "unsubscribe": f"delete any subscription that begins with {target.subscription}"}
+    remedies = {
+        "purge": "empty the queues",
+        "unsubscribe": f"delete any subscription that begins with {target.prefix}",
+        "settle": f"decide the parked messages in the namespaces that begin with {target.prefix}",
+    }
     for step, error in runner.clean_up_errors.items():
         results[f"clean-up: {step}"] = Result(FAILED, f"{remedies[step]} yourself: {error}")
     write_log(results)
     print(report(runner.provider, results))
+    if strays:
+        print(f"\nThe broker may have recreated these temporary queues; if so, delete them: {', '.join(strays)}")
+    if target.history_url:
+        print(f"\nThis run's history entries are in the namespaces that begin with {target.prefix}.")
     return int(any(result.outcome == FAILED for result in results.values()))
 
 

@@ -1,7 +1,7 @@
 """Collects the scenes from the modules in `scenes/`.
 
 A scene is a function that takes a `Stage`, and that returns with all queues empty. Its name is its row in the report.
-It may return a note for that row, if it passes only by a documented fallback.
+If it ends in a documented fallback instead of its promise, it returns a description, and its result is "fallback".
 """
 
 import importlib

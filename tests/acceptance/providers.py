@@ -1,11 +1,14 @@
 """The providers that the project's own tests run the scenes on, and every exception."""
 
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
-from tests.acceptance.target import Target
+from jmsclient.history import open_history
+from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
 from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.artemis_cluster import ArtemisCluster
 from tests.support.brokers.broker_j import BrokerJ
 from tests.support.brokers.classic import Classic
 from tests.support.brokers.fixtures import started
@@ -15,30 +18,47 @@ from tests.support.brokers.rabbitmq import RabbitMQ
 from tests.support.brokers.rabbitmq4 import RabbitMQ4
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
 from tests.support.brokers.wildfly import WildFly
+from tests.support.servers.redis import RedisServer
 
 AMQP_BROKERS = (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ4, RabbitMQ42)
-JAVA_CLIENTS = (ArtemisCore, ClassicOpenWire, OpenMq, WildFly, QpidJms)
+JAVA_CLIENTS = (ArtemisCore, ArtemisCluster, ClassicOpenWire, OpenMq, WildFly, QpidJms)
 SERVERS = {kind.name: kind for kind in (*AMQP_BROKERS, *JAVA_CLIENTS)}
 STAND_INS = ("ibm_mq", "weblogic")
 PROVIDERS = ("embedded", *SERVERS, *STAND_INS)
-IN_EVERY_CI_RUN = ("embedded", "core", "openwire")
+IN_EVERY_CI_RUN = ("embedded", "core", "openwire", "cluster")
+"""`tests/support/levels.py` leaves some of their scenes to the full run."""
 
 _RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
+_FORBIDDEN = "forbidden.Q"
+_ON_ARTEMIS = {"forbidden": _FORBIDDEN, "expiry": "ExpiryQueue", "small": "full.small"}
+_ON_CLASSIC = {"expiry": "ActiveMQ.DLQ", "small": "q.small"}
+# The other clients cannot tell such a queue from a plain one.
+_THROUGH_CORE = {kind: f"q.{kind}" for kind in ("exclusive", "limited", "purged", "waiting", "rebalancing")}
 _SPECIAL_QUEUES = {
-    ArtemisCore.name: {
-        "an exclusive queue": "q.exclusive",
-        "a queue that admits one consumer": "q.limited",
-        "a queue that is purged without consumers": "q.purged",
-    },
-    ClassicOpenWire.name: {"an exclusive queue": "q.exclusive?vendor.consumer.exclusive=true"},
+    Artemis.name: _ON_ARTEMIS,
+    QpidJms.name: _ON_ARTEMIS,
+    ArtemisCore.name: _ON_ARTEMIS | _THROUGH_CORE,
+    ArtemisCluster.name: _ON_ARTEMIS | _THROUGH_CORE,
+    Classic.name: _ON_CLASSIC,
+    ClassicOpenWire.name: _ON_CLASSIC | {"exclusive": "q.exclusive?vendor.consumer.exclusive=true"},
+    "ibm_mq": {"forbidden": _FORBIDDEN},
 }
+# Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.
+_WITHOUT_GROUPS = set(PROVIDERS) - {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name, WildFly.name}
 EXCEPTIONS = {
-    # Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.
-    "needs message groups in a Java client": set(PROVIDERS) - {ArtemisCore.name, ClassicOpenWire.name, WildFly.name},
-    **{  # the other clients cannot tell such a queue from a plain one, or their brokers have none
-        f"needs {kind}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
-        for kind in _SPECIAL_QUEUES[ArtemisCore.name]
+    "needs message groups in a Java client": _WITHOUT_GROUPS,
+    "a group's messages overlap without order_by, and the trigger warns": _WITHOUT_GROUPS,
+    **{
+        f"needs {description}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
+        for kind, description in SPECIAL_QUEUES.items()
     },
+    "needs a second node of a cluster": set(PROVIDERS) - {ArtemisCluster.name},
+    # Over AMQP, Classic has no usable count, and Artemis does not always raise it when a connection breaks.
+    "the message ran twice, because the provider did not count its delivery; give your workers a history": (
+        Classic.name,
+        Artemis.name,
+        QpidJms.name,
+    ),
     "needs a TCP connection": ("embedded", *STAND_INS),  # these run inside the process
     "needs a broker that other processes can reach": STAND_INS,
     "needs TOPIC": STAND_INS,  # they imitate only queues
@@ -56,10 +76,9 @@ EXCEPTIONS = {
     "needs a client that exposes an ObjectMessage's bytes": ("qpid_jms",),
     "except an ObjectMessage, whose bytes the client hides": ("qpid_jms",),
 }
-"""The providers on which a scene may be not applicable, or may pass with a note, by reason."""
+"""The providers on which a scene may be not applicable, or may end in a fallback, by reason."""
 
 _QUEUES = ("q.source", "q.output", "q.failed")
-_FORBIDDEN = "forbidden.Q"
 _QUICK_START = {"JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1"}
 
 
@@ -71,12 +90,26 @@ def running(name, tmp_path_factory):
         yield Target(url=f"embedded:?store={store}&attach=yes", queues=_QUEUES, topic="topic:///T0")
     elif name == "ibm_mq":
         environment = {**_QUICK_START, "CLASSPATH": ibm_mq_double.classpath(), "FORBIDDEN_QUEUE": _FORBIDDEN}
-        yield Target(url=ibm_mq_double.URL, queues=_QUEUES, forbidden_queue=_FORBIDDEN, environment=environment)
+        yield Target(url=ibm_mq_double.URL, queues=_QUEUES, special_queues=_SPECIAL_QUEUES[name], environment=environment)
     elif name == "weblogic":
         yield _weblogic_target()
+    elif name == ArtemisCluster.name:
+        with contextmanager(started)(ArtemisCluster, tmp_path_factory) as cluster, _redis(tmp_path_factory) as history_url:
+            yield replace(_server_target(cluster), other_node_url=cluster.nodes[1].url, history_url=history_url)
     else:
         with contextmanager(started)(SERVERS[name], tmp_path_factory) as server:
             yield _server_target(server)
+
+
+@contextmanager
+def _redis(tmp_path_factory):
+    server = RedisServer(tmp_path_factory.mktemp("redis"), "--appendonly", "yes")
+    try:
+        with open_history(server.url) as history:
+            history.trust()  # a new server would be cautious
+        yield server.url
+    finally:
+        server.stop()
 
 
 def _server_target(server):
@@ -88,7 +121,6 @@ def _server_target(server):
         queues=queues,
         topic=topic,
         java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
-        forbidden_queue=_FORBIDDEN if isinstance(server, Artemis) else None,
         special_queues=_SPECIAL_QUEUES.get(server.name, {}),
         environment=_QUICK_START,
     )

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from jmsclient import ConfigurationError
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 
-PASSED, FAILED, NOT_APPLICABLE = "passed", "failed", "not applicable"
+PASSED, FALLBACK, FAILED, NOT_APPLICABLE = "passed", "fallback", "failed", "not applicable"
 SCENE_TIMEOUT = 100.0
 STEP_TIMEOUT = 45.0
 """Seconds for each check before the scenes, and for each step of a clean-up."""
@@ -46,6 +46,7 @@ class Runner:
 
     def __enter__(self):
         self._target.check()
+        self._check("check_history")
         self.provider = self._check("check_empty")
         self._check("check_drained")  # if a worker could not write to its error destination, it would use the broker's own
         return self
@@ -62,19 +63,25 @@ class Runner:
         self.recover()
         self._needs_clean_up = True  # also if the call is interrupted
         result = self._call("play", name, timeout=timeout)
+        if result.outcome == PASSED and result.detail:
+            result = result._replace(outcome=FALLBACK)
         self._needs_clean_up = result.outcome == FAILED
         self._has_failed |= self._needs_clean_up
         return result
 
     def recover(self, deadline=math.inf):
-        """If the last scene failed, delete its subscription and its messages."""
+        """If the last scene failed, delete its subscription and its messages, including the parked ones."""
         if self._needs_clean_up:
             self.clean_up_errors = {}
-            for action in ("unsubscribe", "purge"):
+            for action in ("unsubscribe", "purge", "settle"):
                 result = self._call(action, timeout=max(0, min(STEP_TIMEOUT, deadline - time.monotonic())))
                 if result.outcome == FAILED:
                     self.clean_up_errors[action] = result.detail
             self._needs_clean_up = False
+
+    def stray_queues(self):
+        """Return the names of the queues that the broker may have created for the scenes, and that they could not delete."""
+        return sorted(name for record in self._root.glob("*/strays") for name in record.read_text().splitlines())
 
     def _check(self, action):
         result = self._call(action)

@@ -14,11 +14,17 @@ from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, Result
 from tests.acceptance.stage import NotApplicable, Stage, expect
 
 
+def check_history(stage):
+    with stage.history() as history:
+        assert history.durable, "HISTORY must survive a killed worker; give the URL of a Redis or SQL history"
+    stage.parked()  # fails if the server cannot be reached
+
+
 def check_empty(stage):
     """Fail if a queue has a message, and consume nothing. Return the provider's name and version."""
-    for queue in stage.target.queues:
+    for queue in stage.target.own_queues:
         if _has_message(stage.connection, queue):
-            raise AssertionError(f"the queue {queue} is not empty; name three empty queues that no application uses")
+            raise AssertionError(f"the queue {queue} is not empty; name empty queues that no application uses")
     metadata = stage.connection.metadata
     return f"{metadata.provider_name} {metadata.provider_version}"
 
@@ -35,6 +41,7 @@ def check_drained(stage):
     """Fail if a queue has a message left, or if it cannot be written and read."""
     for queue in stage.target.queues:
         expect(f"messages left on {queue}", [message.properties.get("uuid") for message in stage.drain(queue)], [])
+    expect("messages left on the other node", stage.stranded(), [])
 
 
 def play(stage, name):
@@ -46,8 +53,10 @@ def play(stage, name):
         raise
     finally:
         stop_listening()
+        stage.delete_strays()
     stage.unsubscribe()
     check_drained(stage)
+    stage.settle_parked()
     return note
 
 
@@ -61,11 +70,20 @@ def unsubscribe(stage):
 
 def purge(stage):
     """Empty the queues. Wait for late messages too, because the broker may still be requeueing those of a killed process."""
-    for queue in stage.target.queues:
+    if stage.other_node:
+        purge(stage.other_node)
+    for queue in stage.target.own_queues:
         with stage.connection.create_session() as session:
-            consumer = session.create_consumer(queue)
-            while consumer.receive(1) is not None:
-                pass
+            count = 2 if queue == stage.target.special_queues.get("waiting") else 1
+            for consumer in [session.create_consumer(queue) for _ in range(count)]:
+                while consumer.receive(1) is not None:
+                    pass
+
+
+def settle(stage):
+    """Settle the messages that failed scenes have parked."""
+    for record in stage.folder.parent.glob("*/unsettled"):
+        Stage(stage.target, record.parent).settle_parked()
 
 
 def _result_of(action, stage, arguments):
@@ -84,7 +102,7 @@ def _result_of(action, stage, arguments):
 
 
 def serve(pipe):
-    actions = {action.__name__: action for action in (check_empty, check_drained, play, purge, unsubscribe)}
+    actions = {action.__name__: action for action in (check_history, check_empty, check_drained, play, purge, settle, unsubscribe)}
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with suppress(EOFError, OSError):
         while True:

@@ -5,17 +5,25 @@ import pickle
 import signal
 import subprocess
 import sys
+import threading
 import uuid
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout, suppress
+from dataclasses import replace
 from functools import cached_property
 
-from jmsclient import ConnectionLostError, JmsClientError, Worker, connect
+from jmsclient import ConnectionLostError, InvalidDestinationError, JmsClientError, Message, Queue, Status, Worker, connect
 from jmsclient.cli.main import jmsclient as command_line
 from jmsclient.history import open_history
+from jmsclient.history.entries import Claim
+from jmsclient.history.tokens import new_token
 from tests.acceptance import network
+from tests.acceptance.target import SPECIAL_QUEUES
+from tests.support.brokers.artemis_cluster import MARKERS
 from tests.support.waiting import TIMEOUT, wait_until
 
-TRIGGER = NAMESPACE = "acceptance"
+TRIGGER = "acceptance"
+SEVERAL_POLLS = 0.3
+"""Seconds in which a Java client's receive times out, after which it would close a consumer that it does not keep."""
 
 
 class NotApplicable(Exception):  # noqa: N818  it is an outcome, not a failure
@@ -26,6 +34,10 @@ def expect(subject, actual, expected):
     """Fail the scene unless the values are equal. A bare `assert` would not show the values, because scenes run without pytest."""
     if actual != expected:
         raise AssertionError(f"{subject}: expected {expected!r}, got {actual!r}")
+
+
+def ignore(message: Message):
+    pass
 
 
 def numbers(count):
@@ -42,7 +54,10 @@ class Stage:
     def __init__(self, target, folder):
         self.target, self.folder, self.url = target, folder, target.url
         self.source, self.output, self.failed = target.queues
-        self.history_url = f"sqlite:{folder / 'history.db'}"
+        self.history_url = target.history_url or f"sqlite:{folder / 'history.db'}"
+        self.namespace = f"{target.prefix}{folder.name}"
+        self.other_node = target.other_node_url and Stage(replace(target, url=target.other_node_url, other_node_url=None), folder)
+        self._workers = []
         self.events = []
         """The names of the warnings and errors that the library has emitted during the scene."""
 
@@ -54,6 +69,43 @@ class Stage:
         """Close the scene's own connection. Its next use opens a new one."""
         if connection := vars(self).pop("connection", None):
             connection.close()
+        if self.other_node:
+            self.other_node.disconnect()
+
+    def sender(self):
+        """Return the connection for the workers' input. In a cluster, it leads to the other node while a trigger is running.
+
+        At other times that node would keep the messages, as it would with any client.
+        """
+        if self.other_node and any(trigger.running for worker in self._workers for trigger in worker.triggers.values()):
+            self.announce_to(self.other_node)
+            return self.other_node.connection
+        return self.connection
+
+    def announce_to(self, node):
+        """Wait until another node knows this node's consumers. It learns of them in order, so a new one serves as a marker."""
+        marker, arrived = uuid.uuid4().hex, threading.Event()
+
+        def is_forwarded():
+            node.connection.send(MARKERS, "", properties={"marker": marker})
+            return arrived.wait(0.02)
+
+        with self.connection.create_session() as session:
+            session.create_consumer(MARKERS, selector=f"marker = '{marker}'", listener=lambda message: arrived.set())
+            wait_until(is_forwarded, TIMEOUT, message="The other node forwards no messages.")
+
+    def stranded(self):
+        """Return the texts of the source's messages that wait on the other node of a cluster."""
+        if not self.other_node:
+            return []
+        with self.other_node.connection.create_session() as session:
+            return [message.text for message in session.create_browser(self.source)]
+
+    def special_queue(self, kind):
+        """Return the queue for a key of `SPECIAL_QUEUES`, or end the scene as not applicable."""
+        if kind not in self.target.special_queues:
+            raise NotApplicable(SPECIAL_QUEUES[kind])
+        return self.target.special_queues[kind]
 
     def require(self, *capabilities):
         """End the scene as not applicable unless these fields of `Capabilities` are true."""
@@ -79,12 +131,25 @@ class Stage:
         except JmsClientError as error:  # the provider has none, or the user may not create one
             raise NotApplicable("temporary queues") from error
 
+    def record_strays(self, *queues):
+        """Record the deleted temporary queues that a broker may create again for a send. This replaces the earlier record."""
+        (self.folder / "strays").write_text("\n".join(queue.name for queue in queues))
+
+    def delete_strays(self):
+        """Delete the recorded queues if the client and the user's rights allow that. Otherwise the report names them."""
+        if (record := self.folder / "strays").exists():
+            with suppress(JmsClientError):
+                for name in record.read_text().splitlines():
+                    with suppress(InvalidDestinationError):
+                        self.connection.administration.delete_destination(Queue(name))
+                record.unlink()
+
     def subscription(self):
         """Return the topic and the name for a durable subscription, which is deleted after the scene."""
         self.require("durable_subscriptions")
         if self.target.topic is None:
             raise NotApplicable("TOPIC")
-        name = f"{self.target.subscription}{self.folder.name}"
+        name = self.namespace
         (self.folder / "subscription").write_text(name)  # a file, because another process cleans up after a failure
         return self.target.topic, name
 
@@ -97,8 +162,15 @@ class Stage:
         """Return a worker with one trigger, to be run in a `with` block. `settings` are those of `Worker.trigger`."""
         if settings.get("transacted"):
             self.require("transactions")
-        worker = Worker(self.url, name=NAMESPACE, history=settings.pop("history", self.history_url))
+        if "history" not in settings and self._history_is_cautious:
+            # The scene's namespace is new, so it has lost nothing. `trust` would say that of the applications' namespaces too.
+            resolve = settings.get("resolver", lambda request: Status.IN_DOUBT)
+            settings["resolver"] = lambda request: Status.NEW if request.entry is None else resolve(request)
+        worker = Worker(self.url, name=self.namespace, history=settings.pop("history", self.history_url))
         worker.trigger(source or self.source, name=TRIGGER, error_destination=self.failed, **settings)(handler)
+        self._workers.append(worker)
+        if self.target.history_url:
+            (self.folder / "unsettled").touch()
         return worker
 
     def run_until_killed(self, program):
@@ -110,8 +182,9 @@ class Stage:
 
     def send(self, *texts, to=None, properties=None, **headers):
         """Send each text with itself as its `uuid`, by default to the source."""
+        connection = self.sender()
         for text in texts:
-            self.connection.send(to or self.source, text, properties={"uuid": text, **(properties or {})}, **headers)
+            connection.send(to or self.source, text, properties={"uuid": text, **(properties or {})}, **headers)
 
     def receive(self, queue, count):
         """Wait for `count` messages and return them."""
@@ -131,7 +204,7 @@ class Stage:
         marker, messages = uuid.uuid4().hex, []
         with self.connection.create_session() as session:
             consumer = session.create_consumer(queue)  # first, so that nothing is sent to a queue that cannot be read
-            self.send(marker, to=queue)
+            self.connection.send(queue, marker, properties={"uuid": marker})
             while (message := consumer.receive(TIMEOUT)) is not None:
                 if message.properties.get("uuid") == marker:
                     return messages
@@ -139,12 +212,31 @@ class Stage:
         raise AssertionError(f"a message that was sent to {queue} did not arrive; check that the queue has no other consumer")
 
     def history(self):
-        return open_history(self.history_url, namespace=NAMESPACE)
+        return open_history(self.history_url, namespace=self.namespace)
+
+    @cached_property
+    def _history_is_cautious(self):
+        if not self.target.history_url:
+            return False
+        claim = Claim(trigger=TRIGGER, id=uuid.uuid4().hex, source="uuid", token=new_token(), lease=1, history_ttl=1)
+        with self.history() as history:
+            return history.exchange([claim])[0].cautious
 
     def parked(self):
         """Return the sorted ids of the parked messages."""
         with self.history() as history:
             return sorted(parked.id for parked in history.scan_parked(TRIGGER))
+
+    def settle_parked(self):
+        """Settle the scene's parked messages in the target's history, where they would never expire."""
+        if (record := self.folder / "unsettled").exists():
+            with self.history() as history:
+                for parked in history.in_doubt(TRIGGER) + history.decided(TRIGGER):
+                    history.decide(TRIGGER, parked.id, Status.DUPLICATE, by=TRIGGER, source=parked.source)
+                if history.decided(TRIGGER):
+                    with self.worker(ignore):  # only a worker applies a decision
+                        wait_until(lambda: not history.decided(TRIGGER), TIMEOUT, message="Parked messages remain.")
+            record.unlink()
 
     def cli(self, *arguments):
         """Run a `jmsclient` command on the target, and return its output. It runs in this process, to save starting Java."""

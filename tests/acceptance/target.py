@@ -3,12 +3,26 @@
 import re
 import secrets
 from dataclasses import dataclass, field
-from urllib.parse import quote
+from itertools import chain
+from urllib.parse import quote, unquote
 
 from jmsclient import ConfigurationError, Queue, Topic
 from jmsclient.destination import parse_destination
+from jmsclient.history.registry import without_secrets
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient_jvm.errors import find_secrets
+
+SPECIAL_QUEUES = {
+    "exclusive": "an exclusive queue",
+    "limited": "a queue that admits one consumer",
+    "purged": "a queue that is purged without consumers",
+    "waiting": "a queue that waits for two consumers",
+    "rebalancing": "a queue that rebalances its groups",
+    "small": "a small queue that blocks its senders",
+    "forbidden": "a queue that refuses every send",
+    "expiry": "the broker's expiry queue",
+}
+"""The kinds of queue that only an administrator can set up."""
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -20,13 +34,20 @@ class Target:
     topic: str | None = None
     java_url: str | None = None
     """How a Java program reaches the same queues, if `url` does not use a Java client."""
-    forbidden_queue: str | None = None
-    """A queue that refuses every send. Without one, the scenes send to a deleted temporary queue."""
+    other_node_url: str | None = None
+    """Another node of the same cluster, to which the senders connect."""
+    history_url: str | None = None
+    """Without one, each scene has a new SQLite file."""
     special_queues: dict[str, str] = field(default_factory=dict)
-    """Queues with settings that only an administrator can choose, by their descriptions in `scenes/groups.py`."""
+    """The names of queues, by their keys in `SPECIAL_QUEUES`."""
     environment: dict[str, str] = field(default_factory=dict)
-    subscription: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(2)}")
-    """The prefix of this run's durable subscriptions."""
+    prefix: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(2)}")
+    """The prefix of this run's durable subscriptions and history namespaces."""
+
+    @property
+    def own_queues(self):
+        """The queues that must be empty at the start, and that a clean-up empties."""
+        return [*self.queues, *(name for kind, name in self.special_queues.items() if kind not in ("forbidden", "expiry"))]
 
     def check(self):
         """Check the URL and the names, without connecting. Raises JmsClientError."""
@@ -34,6 +55,11 @@ class Target:
         queues = [parse_destination(name) for name in self.queues]
         if len(queues) != 3 or len({queue.name for queue in queues if isinstance(queue, Queue)}) != 3:
             raise ConfigurationError("QUEUES must name three different queues, as in QUEUES=TEST.A,TEST.B,TEST.C")
+        if not (self.special_queues.keys() <= SPECIAL_QUEUES.keys() and all(self.special_queues.values())):
+            raise ConfigurationError(f"SPECIAL must have the form KIND=QUEUE,KIND=QUEUE; the kinds are {', '.join(SPECIAL_QUEUES)}")
+        queues += map(parse_destination, self.special_queues.values())
+        if len({queue.name for queue in queues if isinstance(queue, Queue)}) != len(queues):
+            raise ConfigurationError("SPECIAL must name a different queue for each kind, and none of QUEUES")
         topics = [parse_destination(self.topic)] if self.topic else []
         if topics and not isinstance(topics[0], Topic):
             raise ConfigurationError("TOPIC must name a topic, as in TOPIC=TEST.T")
@@ -42,9 +68,13 @@ class Target:
                 raise ConfigurationError(f"{destination.name} may stand for several destinations; give a name without wildcards")
 
     def hide_secrets(self, text):
-        """Return the text without the URL and its passwords."""
+        """Return the text without the URLs and their passwords."""
         text = text.replace(self.url, "URL")
         for endpoint in parse_failover_urls(self.url).endpoints:
             for secret in find_secrets(endpoint.password, endpoint.parameters):
                 text = text.replace(quote(secret, safe=""), "***").replace(secret, "***")
+        if self.history_url:
+            text = text.replace(self.history_url, without_secrets(self.history_url))
+            for secret in filter(None, chain(*re.findall(r"//[^:/]*:(.+)@|password=([^&]+)", self.history_url))):
+                text = text.replace(secret, "***").replace(unquote(secret), "***")
         return text

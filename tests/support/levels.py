@@ -31,11 +31,16 @@ VARIANTS = {
 ON_EVERY_VARIANT = (
     "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
     "history/test_history_contract.py::*[redis-compact*",
+    *(  # the scenes that depend on the cluster's routing, its size limits, its expiry address or its Redis history
+        f"acceptance/test_scenes.py::*[cluster-{scene}*"
+        for scene in ("trickle", "suspended", "expired", "refused_send", "duplicates", "resolver", "kill_")
+    ),
 )
 """Patterns of tests that run on every variant, as the brokers' conformance classes do. `*` is the only wildcard."""
 
 LONG_RUNS = (
     # Clusters
+    "acceptance/test_scenes.py::*[cluster-*",
     "history/redis/test_failover.py::*",
     "scenarios/chaos/*",
     # Long runs of kills, restarts and cancellations
@@ -62,6 +67,8 @@ LONG_RUNS = (
     "operations/test_console_page.py::test_layout_*_during_updates",
     "scenarios/simulation/test_simulation.py::test_random_schedules_*00]",
     # The same checks through another API, client or provider, or with processes instead of threads
+    *(f"acceptance/test_scenes.py::*[{name}-trickle*" for name in ("embedded", "core", "openwire")),
+    *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",
     "cli/test_dead_letters_on_brokers.py::*[artemis]",

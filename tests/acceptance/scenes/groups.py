@@ -4,13 +4,11 @@ import time
 from collections import defaultdict
 
 from jmsclient import AcknowledgeMode, Delivery, Retry, TransientError
-from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import NotApplicable, expect, numbers, wait_for_runs
+from tests.acceptance.catalogue import also_transacted, scene
+from tests.acceptance.stage import SEVERAL_POLLS, NotApplicable, expect, numbers, wait_for_runs
 from tests.support.waiting import wait_until
 
 GROUP = "JMSXGroupID"
-SEVERAL_POLLS = 0.3
-"""Seconds in which a Java client's receive times out, after which it would close a consumer that it does not keep."""
 EVENTS = [customer + step for step in "012" for customer in "ab"]
 
 
@@ -19,15 +17,10 @@ def require_groups(stage):
         raise NotApplicable("message groups in a Java client")
 
 
-def special_queue(stage, kind):
-    if kind not in stage.target.special_queues:
-        raise NotApplicable(kind)
-    return stage.target.special_queues[kind]
-
-
-def send_groups(stage, events):
+def send_groups(stage, events, queue=None):
+    sender = stage.sender()
     for event in events:
-        stage.connection.send(stage.source, event, properties={GROUP: event[0]})
+        sender.send(queue or stage.source, event, properties={GROUP: event[0]})
 
 
 def expect_order_in_two_workers(stage, **settings):
@@ -78,8 +71,9 @@ def groups_keep_their_order_or_the_trigger_warns(stage):
         wait_for_runs(runs, len(events))
     if stage.connection.capabilities.order_property == GROUP:
         expect("runs", runs, events)
-    else:
-        expect("warnings", stage.events.count("groups_overlap"), 1)
+        return None
+    expect("warnings", stage.events.count("groups_overlap"), 1)
+    return "a group's messages overlap without order_by, and the trigger warns"
 
 
 @scene
@@ -123,6 +117,42 @@ def groups_use_all_transacted_handlers(stage):
     expect("handlers with a group", len(sessions), 3)
 
 
+@also_transacted
+@scene
+def queue_that_waits_for_consumers_gets_them(stage, **settings):
+    queue, runs = stage.special_queue("waiting"), []
+
+    def apply(event: str):
+        runs.append(event)
+
+    with stage.worker(apply, queue, concurrency=3, **settings):
+        for count, order in enumerate(numbers(2), 1):
+            stage.send(order, to=queue)
+            wait_for_runs(runs, count)
+            time.sleep(SEVERAL_POLLS)
+        send_groups(stage, EVENTS, queue)
+        wait_for_runs(runs, 2 + len(EVENTS))
+    expect("runs by group", sorted(runs, key=lambda event: event[0]), numbers(2) + sorted(EVENTS))
+
+
+@also_transacted
+@scene
+def groups_keep_their_order_on_a_rebalancing_queue(stage, **settings):
+    """A consumer that opened during the slow first message would get the rest of the group."""
+    queue, runs, events = stage.special_queue("rebalancing"), [], ["a0", "a1", "a2"]
+
+    def apply(event: str):
+        time.sleep(4 * SEVERAL_POLLS * (event == "a0"))
+        runs.append(event)
+
+    with stage.worker(apply, queue, concurrency=4, **settings):
+        for event in events:
+            time.sleep(SEVERAL_POLLS)
+            send_groups(stage, [event], queue)
+        wait_for_runs(runs, len(events))
+    expect("runs", runs, events)
+
+
 def expect_standby(stage, queue, **settings):
     runs = []
 
@@ -151,18 +181,18 @@ def expect_standby(stage, queue, **settings):
 @scene
 def exclusive_queue_has_one_active_worker(stage):
     for settings in ({}, {"concurrency": 3}, {"concurrency": 3, "transacted": True}):
-        expect_standby(stage, special_queue(stage, "an exclusive queue"), **settings)
+        expect_standby(stage, stage.special_queue("exclusive"), **settings)
 
 
 @scene
 def second_worker_waits_at_the_consumer_limit(stage):
     for settings in ({"concurrency": 3}, {"concurrency": 3, "transacted": True}):
-        expect_standby(stage, special_queue(stage, "a queue that admits one consumer"), **settings)
+        expect_standby(stage, stage.special_queue("limited"), **settings)
     assert "consumer_limit" in stage.events, "the worker did not say that it runs fewer handlers"
 
 
 def expect_no_purge(stage, *, reopens, **settings):
-    queue, runs = special_queue(stage, "a queue that is purged without consumers"), []
+    queue, runs = stage.special_queue("purged"), []
 
     def quote(request: str):
         runs.append(request)

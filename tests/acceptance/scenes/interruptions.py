@@ -3,11 +3,12 @@
 import os
 import signal
 import threading
+import time
 
-from jmsclient import Delivery, Status
+from jmsclient import Delivery, Session, Status
 from tests.acceptance import network
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import TIMEOUT, TRIGGER, expect, numbers, wait_for_runs, wait_until
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, expect, numbers, wait_for_runs, wait_until
 
 LEASE = 2
 """Seconds until the next worker may take over a killed worker's messages."""
@@ -66,6 +67,98 @@ def resolver_or_operator_decides_in_doubt_messages_after_a_kill(stage):
     with stage.worker(book):
         wait_for_runs(runs, 2)
     expect("runs and parked messages", (runs, stage.parked()), (["missing", "unknown"], []))
+
+
+def die_without_a_history(stage):
+    def book(order: str):
+        die()
+
+    with stage.worker(book, history=None) as worker:
+        worker.wait(TIMEOUT)
+
+
+@scene
+def delivery_count_prevents_a_second_run_after_a_kill(stage):
+    stage.require_other_processes()
+    capabilities, counts = stage.connection.capabilities, []
+
+    def book(order: str, delivery: Delivery):
+        counts.append(delivery.message.delivery_count)
+
+    stage.send("fatal")
+    stage.run_until_killed(die_without_a_history)
+    with stage.worker(book, history=None):
+        dead_letters = wait_until(lambda: counts or stage.drain(stage.failed), message="The message was not redelivered.")
+    if (counts, capabilities.delivery_count) == ([-1], "none") or (counts == [1] and capabilities.count_after_loss != "raised"):
+        return "the message ran twice, because the provider did not count its delivery; give your workers a history"
+    expect("delivery counts of second runs", counts, [])
+    reasons = [(dead.text, dead.properties["JMS_jmsclient_reason"]) for dead in dead_letters]
+    expect("dead letters", reasons, [("fatal", "in_doubt: redelivered")])
+    return None
+
+
+def die_during_batch_wait(stage):
+    def book(orders: list[str]):
+        raise AssertionError(f"an incomplete batch ran early: {orders}")
+
+    settings = {"batch": 10, "batch_wait": 2 * TIMEOUT, "lease": LEASE}
+    with stage.worker(book, **settings) as serial, stage.worker(book, stage.output, concurrency=2, **settings) as concurrent:
+        wait_until(
+            lambda: fetched(serial) == fetched(concurrent) == 3, TIMEOUT, message="The triggers did not fetch their messages."
+        )
+        time.sleep(3 * SEVERAL_POLLS)  # an empty poll must not commit the waiting messages
+        die()
+
+
+def fetched(worker):
+    return worker.triggers[TRIGGER].buffer.get("fetched")
+
+
+@scene
+def kill_during_batch_wait_loses_nothing(stage):
+    stage.require_other_processes()
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+
+    stage.send("0", "1", "2")
+    stage.send("3", "4", "5", to=stage.output)
+    stage.run_until_killed(die_during_batch_wait)
+    with stage.worker(book), stage.worker(book, stage.output):
+        wait_for_runs(runs, 6)
+    expect("runs and parked messages", (sorted(runs), stage.parked()), (numbers(6), []))
+
+
+def die_in_a_transaction(stage):
+    def book(order: str, transaction: Session):
+        transaction.create_producer(stage.output).send(f"{order} by the first worker")
+        if order == "fatal":
+            time.sleep(SEVERAL_POLLS)  # the send reaches the broker
+            die()
+
+    with stage.worker(book, transacted=True, lease=LEASE) as worker:
+        worker.wait(TIMEOUT)
+
+
+@scene
+def kill_in_a_transaction_undoes_its_send_and_returns_its_message(stage):
+    stage.require_other_processes()
+    stage.require("transactions")
+    resolved = []
+
+    def book(order: str, transaction: Session):
+        transaction.create_producer(stage.output).send(order)
+
+    def resolve(request):
+        resolved.append(request.id)
+        return Status.NEW
+
+    stage.send("done", "fatal", "waiting")
+    stage.run_until_killed(die_in_a_transaction)
+    with stage.worker(book, transacted=True, resolver=resolve):
+        expect("output", sorted(stage.texts(stage.output, 3)), ["done by the first worker", "fatal", "waiting"])
+    expect("resolved and parked messages", (resolved, stage.parked()), (["fatal"], []))
 
 
 def die_in_a_subscriber(stage):

@@ -39,9 +39,11 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
 
     worker = stage.worker(quote_late, **settings)
     with connect(stage.url) as impatient:
-        stage.send("late first", reply_to=stage.temporary_queue(impatient))
+        stage.send("late first", reply_to=(abandoned := stage.temporary_queue(impatient)))
+    stage.record_strays(abandoned)
     with worker, connect(stage.url) as regular:
         stage.send("tea", reply_to=(replies := stage.temporary_queue(regular)))
+        stage.record_strays(abandoned, replies)
         reply = regular.create_session().create_consumer(replies).receive(TIMEOUT)
         expect("reply after a late one", reply and reply.text, "price of tea")
         stage.send("late second", reply_to=replies)
@@ -49,6 +51,8 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
         expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
         expect("reply to a new requester", stage.connection.request(stage.source, "milk", timeout=TIMEOUT).text, "price of milk")
     kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
+    if len(kept) + stage.events.count("reply_dropped") >= 2:  # the broker refused both replies
+        stage.record_strays()
     expect("other parked or dead-lettered requests", kept - {"late first", "late second"}, set())
     # A transaction may fail once before the worker knows the reason. More runs would end at the broker's delivery limit.
     expect("requests that ran repeatedly", {article for article in runs if runs.count(article) > 2} - kept, set())

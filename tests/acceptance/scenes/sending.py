@@ -6,23 +6,31 @@ from contextlib import closing
 from jmsclient import Delivery, JmsClientError, Session, Worker
 from jmsclient.outbox import Outbox
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import NAMESPACE, NotApplicable, expect, numbers
+from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_until
 
 
 def refusing_queue(stage):
-    if (queue := stage.target.forbidden_queue) is None:
+    if (queue := (forbidden := stage.target.special_queues.get("forbidden"))) is None:
         queue = stage.temporary_queue(stage.connection)
         queue.delete()
     try:
         stage.send("test", to=queue)
     except JmsClientError:
         return queue
+    assert not forbidden, f"the forbidden queue {queue} accepted a test message; remove that message"
+    stage.record_strays(queue)
     raise NotApplicable("a broker that refuses a send to a deleted queue")
 
 
 @also_transacted
 @scene
 def refused_send_affects_only_its_own_message(stage, **settings):
+    dead_letters = []
+
+    def kept():
+        dead_letters.extend(dead.text for dead in stage.drain(stage.failed))
+        return stage.parked() + dead_letters
+
     def route(order: str, delivery: Delivery):
         delivery.send(refusing if order == "refused" else stage.output, order)
 
@@ -30,8 +38,9 @@ def refused_send_affects_only_its_own_message(stage, **settings):
     stage.send("before", "refused", "after")
     with worker:
         expect("output", stage.texts(stage.output, 2), ["before", "after"])
-    kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
-    expect("parked or dead-lettered", kept, set() if "reply_dropped" in stage.events else {"refused"})
+        # If the provider refuses only at the commit, the message is redelivered, and may fail after its successor has run.
+        wait_until(lambda: kept() or "reply_dropped" in stage.events, TIMEOUT, message="The refused message was not set aside.")
+    expect("parked or dead-lettered", kept(), [] if "reply_dropped" in stage.events else ["refused"])
     expect("lost connections", stage.events.count("link_lost"), 0)
 
 
@@ -64,11 +73,11 @@ def outbox_relays_the_sends_of_completed_handlers(stage):
 @scene
 def outbox_relays_committed_messages_in_order(stage):
     file = stage.folder / "shop.db"
-    with closing(Outbox(f"sqlite:{file}", namespace=NAMESPACE)) as outbox, closing(sqlite3.connect(file)) as database:
+    with closing(Outbox(f"sqlite:{file}", namespace=stage.namespace)) as outbox, closing(sqlite3.connect(file)) as database:
         outbox.create_tables()
         for event, finish in [("ordered", database.commit), ("cancelled", database.rollback), ("paid", database.commit)]:
             database.execute("BEGIN")
             outbox.send(stage.output, event, connection=database, key="customer")
             finish()
-        with Worker(stage.url, name=NAMESPACE, history=None, outbox=outbox):
+        with Worker(stage.url, name=stage.namespace, history=None, outbox=outbox):
             expect("output", stage.texts(stage.output, 2), ["ordered", "paid"])

@@ -57,6 +57,8 @@ _BROKER = """\
    <address-setting match="q.exclusive"><default-exclusive-queue>true</default-exclusive-queue></address-setting>
    <address-setting match="q.limited"><default-max-consumers>1</default-max-consumers></address-setting>
    <address-setting match="q.purged"><default-purge-on-no-consumers>true</default-purge-on-no-consumers></address-setting>
+   <address-setting match="q.waiting"><default-consumers-before-dispatch>2</default-consumers-before-dispatch></address-setting>
+   <address-setting match="q.rebalancing"><default-group-rebalance>true</default-group-rebalance></address-setting>
    <address-setting match="absent.#">
     <auto-create-queues>false</auto-create-queues><auto-create-addresses>false</auto-create-addresses>
    </address-setting>

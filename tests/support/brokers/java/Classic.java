@@ -4,6 +4,7 @@ import org.apache.activemq.broker.BrokerPlugin;
 import org.apache.activemq.broker.BrokerService;
 import org.apache.activemq.broker.region.policy.PolicyEntry;
 import org.apache.activemq.broker.region.policy.PolicyMap;
+import org.apache.activemq.broker.region.policy.VMPendingQueueMessageStoragePolicy;
 import org.apache.activemq.security.AuthenticationUser;
 import org.apache.activemq.security.AuthorizationEntry;
 import org.apache.activemq.security.AuthorizationPlugin;
@@ -21,6 +22,14 @@ public class Classic {
         entry.setWrite(groups);
         entry.setAdmin(groups);
         return entry;
+    }
+
+    /** Returns a policy without the expiry scan, which lets messages overtake each other. They still expire at their dispatch. */
+    private static PolicyEntry policy(String queues) {
+        PolicyEntry policy = new PolicyEntry();
+        policy.setQueue(queues);
+        policy.setExpireMessagesPeriod(0);
+        return policy;
     }
 
     public static void main(String[] arguments) throws Exception {
@@ -47,11 +56,13 @@ public class Classic {
         rights.setAuthorizationEntries(
             List.of(inbox, allowed(false, ">", "users"), allowed(true, ">", "users"), allowed(false, "live.>", "poor")));
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(rights)});
-        PolicyEntry policy = new PolicyEntry();
-        policy.setQueue(">");
-        policy.setExpireMessagesPeriod(500);
+        PolicyEntry scanned = policy("max3.inbox");
+        scanned.setExpireMessagesPeriod(500);
+        PolicyEntry small = policy("q.small");
+        small.setMemoryLimit(20_000);
+        small.setPendingQueuePolicy(new VMPendingQueueMessageStoragePolicy());  // so that persistent messages count too
         PolicyMap policies = new PolicyMap();
-        policies.setPolicyEntries(List.of(policy));
+        policies.setPolicyEntries(List.of(policy(">"), scanned, small));
         broker.setDestinationPolicy(policies);
         String options = System.getenv().getOrDefault("BROKER_OPTIONS", "");
         broker.addConnector(System.getenv().getOrDefault("BROKER_SCHEME", "amqp") + "://127.0.0.1:" + arguments[1] + options);
