@@ -1,5 +1,6 @@
 """`enabled=False` starts a trigger disabled, and `suspend_after` suspends it after failures in a row."""
 
+import threading
 from uuid import uuid4
 
 import pytest
@@ -8,7 +9,7 @@ from jmsclient import ConfigurationError, Delivery, Retry, Worker, connect
 from jmsclient.supervisor.parent import Supervisor
 from jmsclient.worker.health import Health
 from jmsclient.worker.status import _trigger_status, apply_command
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-59")
 
@@ -85,6 +86,39 @@ def test_scattered_failures_in_a_batch_do_not_suspend(worker_for):
 
     with worker_for("." * 12, book_all, batch=6, batch_wait=5, suspend_after=2) as worker:
         wait_for(worker.triggers["t"], "enabled", 12)
+
+
+@pytest.mark.parametrize("slow", "F.")
+@pytest.mark.parametrize("max_wait", [0, TIMEOUT])
+def test_failures_between_successes_do_not_suspend_whichever_end_first(worker_for, monkeypatch, slow, max_wait):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.failure_limit.MAX_WAIT", max_wait)
+    started, proceed = threading.Barrier(6), threading.Event()
+
+    def book_slowly(order: str) -> None:
+        started.wait(TIMEOUT)
+        if order == slow:
+            proceed.wait(TIMEOUT)
+        book(order)
+
+    with worker_for("F.F.F.", book_slowly, concurrency=6, suspend_after=2) as worker:
+        wait_for(worker.triggers["t"], "enabled", 3)
+        proceed.set()
+        wait_for(worker.triggers["t"], "enabled", 6)
+
+
+@pytest.mark.parametrize("settings", [{}, {"transacted": True, "prefetch": 1}])
+def test_hanging_call_does_not_prevent_the_suspension(worker_for, monkeypatch, settings):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.failure_limit.MAX_WAIT", 0.05)
+    proceed = threading.Event()
+
+    def book_slowly(order: str) -> None:
+        book(order)
+        proceed.wait(TIMEOUT)
+
+    with worker_for("F." + "F" * 30, book_slowly, concurrency=2, suspend_after=3, **settings) as worker:
+        wait_until(lambda: worker.triggers["t"].state == "suspended")
+        assert 3 <= worker.triggers["t"].counters["failed"] <= 5
+        proceed.set()
 
 
 def test_monitor_resumes_a_suspended_trigger_but_not_a_disabled_one(worker_for, monkeypatch, tmp_path):

@@ -1,6 +1,7 @@
 """A trigger buffers, parks or dead-letters a taken message in the cases in which it would return a kept one."""
 
 import asyncio
+import sqlite3
 import threading
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -10,12 +11,12 @@ import pytest
 
 from jmsclient import Retry, TransientError, Worker, connect
 from jmsclient.errors import InvalidDestinationError
-from jmsclient.history import open_history
+from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.entries import Command
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
 from jmsclient.trigger.lane_pool import LanePool
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("RA-16")
 PRICES = list("123456")
@@ -80,6 +81,51 @@ def test_stop_of_a_suspended_trigger_stores_or_counts_its_buffer(prices, policy,
     (report,) = prices.worker.stop().triggers
     assert (prices.stored(), report.finished, report.discarded) == (stored, len(stored), len(PRICES) - len(stored))
     assert trigger.counters["retrying"] == 1
+
+
+def test_suspension_keeps_the_rest_of_a_rolled_back_batch_behind_the_failed_message(tmp_path):
+    url, seen, is_up = f"embedded:{uuid4().hex}", [], threading.Event()
+
+    def store(batch: list[str], transaction: HistoryTransaction) -> None:
+        if "1" in batch and not is_up.is_set():
+            raise TransientError
+        seen.extend(batch)
+
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db", check_same_thread=False)) as history, connect(url) as connection:
+        connection.create_session().create_producer("prices", persistent=False).send_many(PRICES)
+        worker = Worker(url, history=history)
+        settings = {"non_persistent": "read_ahead", "batch": 3, "batch_wait": 5, "on_retry_failure": "suspend"}
+        worker.trigger("prices?readAheadAllowed=YES", **settings)(store)
+        with worker:
+            wait_for_suspension(worker.triggers["prices"])
+            is_up.set()
+            worker.triggers["prices"].resume()
+            wait_until(lambda: len(seen) == len(PRICES))
+    assert seen == PRICES
+
+
+def test_disabling_a_suspended_trigger_stores_its_buffer_without_running_it(prices):
+    trigger = prices.start(fail, on_retry_failure="suspend")
+    wait_for_suspension(trigger)
+    assert trigger.disable(TIMEOUT) == 0
+    assert (prices.stored(), trigger.counters["failed"]) == (PRICES, 0)
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_disable_stores_the_buffer_while_all_handlers_hang(prices, monkeypatch, concurrency):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.STORE_TIMEOUT", 0)
+    proceed, seen = threading.Event(), []
+
+    def store(price: str) -> None:
+        seen.append(price)
+        proceed.wait(2 * TIMEOUT)
+
+    trigger = prices.start(store, concurrency=concurrency)
+    wait_until(lambda: len(seen) == concurrency and trigger.buffer["taken"] == len(PRICES))
+    trigger.disable(0)
+    wait_until(lambda: prices.stored() == PRICES[concurrency:])
+    proceed.set()
+    assert (prices.worker.stop().clean, sorted(seen)) == (True, PRICES[:concurrency])
 
 
 @pytest.mark.parametrize("handler", [fail, cancel])

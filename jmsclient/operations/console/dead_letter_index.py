@@ -52,6 +52,7 @@ EXPLANATIONS = {
     "no_key": "The key for id_from or order_by could not be computed. The handler was not called.",
     "incomplete": "The message is one segment of a longer message. The handler was not called, and a retry ends here again.",
     "no_activation": "The message has no activation id, so it cannot join a set. The handler was not called.",
+    "disabled": "The message was read ahead, and its trigger was disabled before it was handled.",
     "history_refused": "The history refused to store the message's entry.",
     "in_doubt": "It is unknown whether the message was handled. Check your own data, because a retry may repeat its work.",
     "expired": "The message expired before a consumer acknowledged it.",

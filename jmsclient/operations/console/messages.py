@@ -58,6 +58,7 @@ IN_DOUBT_REASONS = {
     "in_progress": "The message arrived while another worker was handling it.",
     "failed": "The message failed permanently, and there is no error destination.",
     "send_in_doubt": "The handler ran, but the broker did not confirm the messages that it sent.",
+    "disabled": "The message was read ahead, and its trigger was disabled before it was handled.",
     "not_committed": "The transaction of a message that was read ahead was rolled back or not confirmed.",
     "unknown_version": "A newer version of jmsclient wrote its entry.",
     "join_expired": "The message's set was not completed in time.",

@@ -11,6 +11,7 @@ from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
+from jmsclient.trigger.pipeline.failure_limit import FailureLimit
 from jmsclient.trigger.pipeline.flow_control import FlowControl
 from jmsclient.trigger.pipeline.key_order import KeyOrder, MayRun
 from jmsclient.trigger.pipeline.message_groups import MessageGroups
@@ -56,6 +57,8 @@ class AdmissionControl:
         declaration = context.declaration
         self._is_serial, self._concurrency = declaration.serial, declaration.concurrency
         self._batch, self._capacity = declaration.batch, declaration.capacity
+        if context.rate_limiter is not None:  # messages that wait for a handler with their permits would start in a burst
+            self._capacity = min(self._capacity, max(self._concurrency, context.rate_limiter.burst_size))
         self._in_flight = in_flight
         self._settlements = settlements
         self._stop_flags = context.stop_flags
@@ -75,7 +78,8 @@ class AdmissionControl:
         self._suspension = suspension
         self._shutdown = shutdown
         self.one_per_commit = one_per_commit
-        self.throttle = Throttle(context) if declaration.rate_limit or declaration.batch_wait else None
+        self.throttle = Throttle(context, groups) if declaration.rate_limit or declaration.batch_wait else None
+        self.failure_limit = FailureLimit(context, suspension)
         self._groups = groups
         self._key_order = KeyOrder(
             context, in_flight, settlements, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
@@ -127,8 +131,6 @@ class AdmissionControl:
         """Leave the first grouped messages to the next iteration, which takes them in their keys' order."""
         self._intake.wake_on_every_batch = True
         self._intake.put_back(taken)
-        if self.throttle is not None:
-            self.throttle.batch_wait = 0.0  # a batch has one message per key, so a busy group would wait before each message
 
     def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
         """Take decided messages, and return the number of slots that remain free."""
@@ -170,7 +172,7 @@ class AdmissionControl:
 
     def free_slots(self) -> int:
         """Return how many more messages the handlers could take."""
-        if self._in_flight.replacing:
+        if self._in_flight.replacing or self.failure_limit.is_waiting:
             return 0
         if self._is_serial:
             for item in self._in_flight.running.values():

@@ -53,10 +53,10 @@ class BatchOrder:
         ready[:] = [*(job for job in ready if isinstance(job, ResolverCall)), *starting]
 
     def _release_displaced(self) -> None:
-        """Release the held messages that follow a released one, unless the broker no longer has them."""
+        """Release the held messages that follow a released one. Taken messages return to the buffer instead."""
         self._displaced.update(dropwhile(lambda item: not item.requeued, self._unfinished))
         for item in self._unfinished:
-            if item in self._displaced and item in self._held and not item.is_taken and item.parked is None:
+            if item in self._displaced and item in self._held and item.parked is None:
                 self._held.remove(item)
                 self._policy_runner.begin(item, self._policy.displaced(item))
 

@@ -90,12 +90,13 @@ def build_pipeline(
         context,
         in_flight,
         peer=lambda: transport.peer,
+        release_counts=lambda: intake.release_counts(capabilities()),
         flush=source.session.flush,
         commit=None if transaction is None else transaction.commit_settlements,
         is_handler_running=lambda: executor.busy > 0,
     )
     completions = CompletionWriter(context, settlements)
-    suspension = Suspension(context, lane_group, capabilities)
+    suspension = Suspension(context, lane_group, in_flight, settlements)
     deferred = DeferredMessages(
         context,
         in_flight,

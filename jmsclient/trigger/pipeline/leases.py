@@ -55,6 +55,8 @@ class Leases:
         if self._max_run_time is not None:
             for item in items:
                 item.renew_until = now + self._max_run_time
+        if reply.entry is None:
+            self._in_flight.is_history_cautious = reply.cautious
         if reply.cautious and reply.entry is None:  # the history may have lost the entry (TR-53)
             for item in items:
                 item.history_lost = True

@@ -120,6 +120,7 @@ def _timers_of(parts: PipelineParts) -> tuple[Timer, ...]:
 
     return (
         *(Timer(part.tick, part.deadlines) for part in (parts.monitor, parts.leases, parts.policy_runner, parts.decided)),
+        Timer(admission.failure_limit.tick, admission.failure_limit.deadlines),
         Timer(tick_deferred, admission_deadlines),
         Timer(tick_flow_control, parts.flow_control.deadlines),
     )
@@ -275,10 +276,10 @@ class Pipeline:
         self._parts.waker.wake()
 
     def wait_until_released(self) -> bool:
-        """After `detach`, wait until no call runs or the grace period ends. Return whether a handler or resolver still runs."""
+        """After `detach`, wait until no call runs or the grace period ends. Return whether any work is unfinished."""
         parts = self._parts
         parts.shutdown.wait_until_released()
-        return bool(parts.in_flight.running or parts.executor.busy) and self.alive
+        return bool(parts.intake.buffered or self.active_messages or parts.executor.busy) and self.alive
 
     def join(self, close_timeout: float = CLOSE_TIMEOUT) -> TriggerReport:
         """Wait until the pipeline has stopped, and close its receiver."""
@@ -340,6 +341,7 @@ class Pipeline:
             parts.crash_guard.update()
         admission.take(now)
         parts.history.exchange(now)
+        parts.shutdown.store_unstarted(parts.ready)
         if parts.batch_order is not None:
             parts.batch_order.restrict(parts.ready)
         if parts.crash_guard is not None:
@@ -348,6 +350,8 @@ class Pipeline:
             window.observe(parts.ready)
             parts.flow_control.fit_window(parts.history_status, parts.deferred.arrivals + parts.policy_runner.waiting_arrivals)
         parts.settlements.settle()
+        if RETRY_FAILURE in parts.suspension:
+            parts.suspension.release_after_failures()
         if admission.one_per_commit:
             if self.is_occupied:
                 parts.lane_group.occupied()
@@ -380,6 +384,7 @@ class Pipeline:
             parts.shutdown.tick()
             self._run_due(now)
             parts.history.exchange(now)
+            parts.shutdown.store_unstarted(parts.ready)
             parts.settlements.settle()
             if parts.shutdown.has_ended():
                 self._settle_last_call()

@@ -6,7 +6,7 @@ Requires the pipeline lock. Rules: TR-71.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from cachetools import LRUCache
 
@@ -46,6 +46,11 @@ class MessageGroups:
         self._in_flight.order_by(self.awaited_property)
         self.awaited_property = None
         return True
+
+    def has_grouped(self, arrivals: Iterable[Arrival]) -> bool:
+        """Return whether one of these messages is ordered by its group, although the trigger has no `order_by`."""
+        has_begun = self._in_flight.order_key is not None and self._declaration.order_key is None
+        return has_begun and any(self._key_of(arrival) is not None for arrival in arrivals)
 
     def check_overlap(self, arrival: Arrival) -> None:
         """Warn once if this message has a group whose messages may run at the same time."""

@@ -213,6 +213,7 @@ class PolicyRunner:
             case FinalAction.SETTLED:
                 self._settlements.mark_settled(item)
             case FinalAction.PUT_BACK:
+                item.requeued = True
                 self._in_flight.untrack(item)
                 self._put_back(item.arrival)
             case FinalAction.LEASE_LOST:

@@ -43,6 +43,7 @@ class CallResults:
         self._clock = context.clock
         self._counters = context.counters
         self._has_batches = context.declaration.batch > 1
+        self._counts_failures = context.declaration.suspend_after is not None
         self._in_flight = in_flight
         self._completions = completions
         self._executor = executor
@@ -105,8 +106,8 @@ class CallResults:
             in_flight = self._in_flight
             if in_flight.failures.ongoing_errors:
                 in_flight.failures.ongoing_errors.clear()
-            if in_flight.failure_streak.ids:
-                in_flight.failure_streak.reset()
+            if self._counts_failures:
+                in_flight.failure_streak.reset(items)
             if self._counters.retrying:
                 self._failure_policy.report_retry_successes(items)
             in_flight.finished += len(items)

@@ -41,6 +41,8 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 DEFAULT_GRACE = 30.0
 """The default number of seconds that handlers get to finish when a trigger stops."""
 CLOSE_TIMEOUT = 5.0
+STORE_TIMEOUT = 1.0
+"""Seconds that a disable waits for its taken messages to be stored. The rest are stored in the background."""
 STOPPED_WAITING_TEXT = "the trigger stopped waiting for the broker before the commit"
 
 
@@ -125,6 +127,7 @@ class Shutdown:
         self._has_default_grace = False
         self._extended_until = -math.inf
         self._detaches = False
+        self._stores_taken = False
         self._cancelled_at: float | None = None
         self._late_arrivals: list[Arrival] = []
         self._finished_before = 0
@@ -176,6 +179,8 @@ class Shutdown:
 
         Withdraw the demand, and release kept messages without counting a delivery. Under DELIVER_ALL, taken messages still run.
         """
+        if self._stores_taken and self._stop_flags.stopping and not self.grace_is_over:  # storing needs no free handler
+            self._claim_batcher.submit(self.filter_taken(self._intake.take(self._intake.buffered)))
         if not self.requested or self._stop_flags.stopping:
             return
         self._demand.pause(Pause.STOP)  # again, because `request` may have raced with a `resume` in the loop
@@ -195,8 +200,17 @@ class Shutdown:
         self._settlements.release_unstarted(self._deferred.take_all())
         if not self._delivers_all:
             self._discarded += self._intake.discard_taken()
+        elif self._detaches:
+            self._stores_taken |= self._stop_flags.skips_retries
         elif taken_count := self._intake.buffered_taken:
             self._warn_of_taken_messages(taken_count)
+
+    def store_unstarted(self, ready: list[WorkItem | ResolverCall]) -> None:
+        """Store the taken messages in `ready` instead of running them, if a disabled trigger is failing or out of time (RA-16)."""
+        for job in ready.copy() if self._stores_taken else ():
+            if isinstance(job, WorkItem) and self._disposal.is_only_copy(job):
+                ready.remove(job)
+                self._policy_runner.begin(job, self._disposal.store_unstarted(job))
 
     def _wind_down_deadline(self) -> float | None:
         """Return the end of the grace period if the stop is in its `WindDown` phase, or else None."""
@@ -221,7 +235,11 @@ class Shutdown:
                 self.tick()  # ends the wind-down, and warns if unprocessed messages have to be released
             if not self._detaches:
                 return self._cancel_after_grace(self._clock.monotonic())
-            self._close_receiver()
+            was_storing, self._stores_taken = self._stores_taken, self._delivers_all
+            if self._delivers_all and not was_storing and self._intake.buffered_taken:
+                self._deadline = self._clock.monotonic() + STORE_TIMEOUT
+            else:
+                self._close_receiver()
         if (
             not self._stop_flags.stopping
             or self._executor.busy
@@ -235,6 +253,8 @@ class Shutdown:
     def deadlines(self) -> list[float]:
         if self._cancelled_at is not None:
             return [self._cancelled_at + CLEANUP_TIMEOUT]
+        if self._stores_taken and self._stop_flags.stopping and self._intake.buffered:
+            return [0.0]
         if (deadline := self._wind_down_deadline()) is not None:
             return [self._wind_down.ends_at(deadline)]
         return [ends_at] if self.requested and (ends_at := self._grace_ends_at) is not None else []
@@ -364,12 +384,12 @@ class Shutdown:
         self._settlements.settle()
         for item in (*self._claim_batcher.waiting.values(), *self._in_flight.running.values()):
             item.returned = not item.is_taken
-        self._close_intake(CLOSE_TIMEOUT)
+        self._close_intake(CLOSE_TIMEOUT, discard_taken=not self._stores_taken)
         self._stop_flags.detached = True
         self.all_released.wake()
 
-    def _close_intake(self, timeout: float) -> None:
-        report = self._intake.close(self._clock.monotonic() + timeout)
+    def _close_intake(self, timeout: float, *, discard_taken: bool = True) -> None:
+        report = self._intake.close(self._clock.monotonic() + timeout, discard_taken=discard_taken)
         self._released += report.released
         self._discarded += report.discarded
 

@@ -5,8 +5,12 @@ Requires the pipeline lock.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
+from jmsclient.destination import display_name
+from jmsclient.events import emit
+from jmsclient.trigger.pipeline.message_groups import MessageGroups
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -20,8 +24,11 @@ class Throttle:
     Call `acquire_permits` and `limit_to_batches` before taking messages, and `refund_unused` after claiming them.
     """
 
-    def __init__(self, context: TriggerContext) -> None:
+    def __init__(self, context: TriggerContext, groups: MessageGroups) -> None:
         declaration = context.declaration
+        self._name = declaration.name
+        self._groups = groups
+        self._has_warned = False
         self._stop_flags = context.stop_flags
         self._intake = context.intake
         self._limiter = limiter = context.rate_limiter
@@ -48,7 +55,13 @@ class Throttle:
         over.
         """
         buffered = self._intake.buffered
-        if not self.batch_wait or self._stop_flags.stopping or not self._intake.fills_batches:
+        if not self.batch_wait or self._stop_flags.stopping:
+            return free_slots
+        if not self._intake.fills_batches:
+            self._warn_of_ignored_wait()
+            return free_slots
+        # A batch has one message per key, so a busy group would wait before each message.
+        if self._groups.has_grouped(self._intake.queue.copy()):
             return free_slots
         if not 0 < buffered < min(self._full_batch_size, free_slots):
             self._batch_deadline = None
@@ -59,6 +72,15 @@ class Throttle:
             return free_slots
         self.wake_at = self._batch_deadline
         return 0
+
+    def _warn_of_ignored_wait(self) -> None:
+        if not self._has_warned and self._intake.keeps_groups and self._full_batch_size > 1:
+            self._has_warned = True
+            text = (
+                f"trigger {display_name(self._name)!r} ignores batch_wait, because each consumer of message groups holds one "
+                "message; use a durable history without on_error='redeliver', or ordered=False if their order does not matter"
+            )
+            emit("trigger", "batch_wait_ignored", text, level=logging.WARNING, trigger=self._name)
 
     def on_taken(self, now: float) -> None:
         """Record that messages were taken from the buffer.

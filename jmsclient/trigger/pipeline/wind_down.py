@@ -79,7 +79,7 @@ class WindDown:
         name, prefetch = self._declaration.name, self._intake.buffer.window
         grace, seconds = round(max(0.0, deadline - self._started_at), 1), round(self._call_duration(), 3)
         if self._suspension.blocks_buffer:
-            cause = f"it is suspended ({self._suspension.reason}); resume it before stopping it"
+            cause = f"it is suspended ({self._suspension.reason}), so it cannot run them first"
         elif not waiting or len(self._deferred):
             cause = "they wait for a message that failed or is running elsewhere"
         else:

@@ -375,6 +375,10 @@ class Disposal:
         self.report_in_doubt(item, reason, self.storing_policy)
         return (yield from self.park(item, reason) if self._can_park(item) else self.dead_letter_in_doubt(item, reason))
 
+    def store_unstarted(self, item: WorkItem) -> PolicySteps:
+        """Park or dead-letter a taken message that its disabled trigger will not run."""
+        return self.store_in_doubt(item, "disabled") if self._can_park(item) else self.dead_letter(item, "disabled")
+
     def _store_failed(self, item: WorkItem, reason: str, error: BaseException | None) -> PolicySteps:
         return self.park(item, "failed") if self._can_park(item) else self.dead_letter(item, reason, error)
 

@@ -154,10 +154,9 @@ class FailurePolicy:
         return (yield from self._disposal.dead_letter(item, f"{IN_DOUBT}timeout", error))
 
     def _count_final_failure(self, item: WorkItem) -> None:
-        """Suspend the trigger if `suspend_after` messages in a row have now failed (TR-59)."""
-        limit = self._declaration.suspend_after
-        if limit is not None and self._in_flight.failure_streak.add(item) >= limit and not self._stop_flags.stopping:
-            self._suspend(f"the failures in a row have reached suspend_after={limit}; fix the cause, then resume the trigger")
+        """Count the failure towards `suspend_after`, which `FailureLimit` applies (TR-59)."""
+        if (limit := self._declaration.suspend_after) is not None:
+            self._in_flight.failure_streak.add(item, limit, self._clock.monotonic())
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
 

@@ -141,7 +141,7 @@ class HistoryFailurePolicy:
     def displaced(self, item: WorkItem) -> PolicySteps:
         """Release a message that has to stay behind an earlier one of its batch, which was released for redelivery."""
         yield from self._disposal.release(item, State.RETRYING, reason=DISPLACED)
-        return Redeliver(RELEASE)
+        return FinalAction.PUT_BACK if item.is_taken else Redeliver(RELEASE)
 
     def cancelled(self, item: WorkItem) -> PolicySteps:
         """Release the claim of a cancelled handler whose transaction has rolled back, so that its redelivery runs at once."""

@@ -18,6 +18,7 @@ _CAUSES = {
     "in_progress": "another delivery of it is being handled",
     "send_in_doubt": "its handler ran, but the broker did not confirm its outgoing messages",
     "not_committed": "its transaction was not confirmed, and the broker cannot redeliver a message that was read ahead",
+    "disabled": "its trigger was disabled before it was handled, and the broker cannot redeliver a message that was read ahead",
     "unknown_version": "its history entry has an unknown format",
     "join_expired": "its join set was not complete in time",
     "join_taken": "its join set already has a message from this destination",

@@ -2,21 +2,39 @@
 
 from __future__ import annotations
 
+from bisect import bisect
+from collections import Counter
+from collections.abc import Iterable
+
 from jmsclient.trigger.state.work_item import WorkItem
 
 
 class FailureStreak:
-    """The messages that have failed in a row, in all lanes of a trigger. It needs no lock, because each change is atomic."""
+    """The messages that have failed in a row, in all lanes of a trigger.
+
+    It needs no lock, because a race between lanes affects only the calls that end at that moment.
+    """
 
     def __init__(self) -> None:
-        self.ids: set[str] = set()
-        """Public, so that the check after successful calls needs no method call."""
+        self.failed: dict[str, int] = {}
+        """Each failed message's `WorkItem.number` by its id, so that several deliveries of one message count once."""
+        self.reached_at = 0.0
+        """The time at which the streak reached its limit."""
+        self._last_success = -1
 
-    def add(self, item: WorkItem) -> int:
-        """Add a failed message, and return the length of the streak. Several deliveries of one message count once."""
-        if not item.failed_among_successes:
-            self.ids.add(item.id or item.arrival.content.message_id or item.token)
-        return len(self.ids)
+    def add(self, item: WorkItem, limit: int, now: float) -> None:
+        """Add a failed message, unless a later message has already succeeded."""
+        if not item.failed_among_successes and item.number > self._last_success:
+            if len(self.failed) < limit:
+                self.reached_at = now
+            self.failed[item.id or item.arrival.content.message_id or item.token] = item.number
+        item.has_failed = True
 
-    def reset(self) -> None:
-        self.ids.clear()
+    def longest_row(self, running: Iterable[int]) -> int:
+        """Return the largest number of failed messages that have none of the `running` numbers between them."""
+        borders = sorted(running)
+        return max(Counter(bisect(borders, number) for number in self.failed.copy().values()).values(), default=0)
+
+    def reset(self, succeeded: Iterable[WorkItem] = ()) -> None:
+        self._last_success = max([self._last_success, *(item.number for item in succeeded)])
+        self.failed.clear()

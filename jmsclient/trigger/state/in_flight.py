@@ -23,7 +23,7 @@ MAX_UNSEEN = 100_000
 
 
 class UnseenMessages:
-    """Remembers a lane's messages that no handler had seen when the connection was lost (TR-30, TR-53).
+    """Remembers a lane's messages that no handler had seen when they were released or the connection was lost (TR-30, TR-53).
 
     Some brokers count these messages as delivered, which would make them In Doubt without a history, or if the history is new or
     has lost data. The backend's thread calls `lost`, and the pipeline's thread the other methods. `history` is None if the trigger
@@ -43,22 +43,32 @@ class UnseenMessages:
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
         """Remember the kept messages that no handler had received when their connection was lost."""
-        if len(self.next_counts) > MAX_UNSEEN:
-            self.next_counts.clear()
-        for arrival in arrivals if self._counts_losses else ():
-            # An earlier loss may explain a higher count.
-            if (message_id := _counted_id(arrival)) is not None and (self.take(arrival) or arrival.delivery_count == 1):
-                self.next_counts[message_id] = arrival.delivery_count + 1
+        if self._counts_losses:
+            self.returned(arrivals)
         if self._history is not None:
             self._last_loss = self._history.lost_at(self._trigger)
             self._ids = frozenset(_counted_id(arrival) for arrival in arrivals if arrival.delivery_count == 1)
+
+    def returned(self, arrivals: Sequence[Arrival]) -> None:
+        """Remember unseen messages whose return the broker counts as a delivery."""
+        if len(self.next_counts) > MAX_UNSEEN:
+            self.next_counts.clear()
+        for arrival in arrivals:
+            # An earlier return may explain a higher count.
+            if (message_id := _counted_id(arrival)) is not None and (self.take(arrival) or arrival.delivery_count == 1):
+                self.next_counts[message_id] = arrival.delivery_count + 1
 
     def take(self, arrival: Arrival) -> bool:
         """Forget the message, and return whether all its earlier deliveries ended unseen in this lane's buffer."""
         return bool(self.next_counts) and self.next_counts.pop(_counted_id(arrival), None) == arrival.delivery_count
 
     def explains(self, arrival: Arrival) -> bool:
-        """Return whether this is the second delivery of a remembered message, and the history has lost no data since."""
+        """Return whether a message without an entry is New, although the history may have lost entries.
+
+        Its delivery count may prove that. Or it is the second delivery after a lost connection, and no data was lost since.
+        """
+        if self._history is not None and self.take(arrival):
+            return True
         if self._history is None or arrival.delivery_count != 2 or (key := _counted_id(arrival)) is None or key not in self._ids:
             return False
         return self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
@@ -96,6 +106,8 @@ class InFlight:
         self.finished = 0
         """The number of messages whose handlers have ended and will not be retried in place."""
         self.duplicate_waiters = duplicate_waiters
+        self.is_history_cautious = False
+        """Whether the history may have lost entries, according to the last new message's claim (TR-53)."""
         self.replacing = 0
         """The number of messages being replaced by a copy on their own queue. The copy can arrive before its send is confirmed."""
         self.order_key, self._serial = declaration.order_key, declaration.serial

@@ -46,6 +46,10 @@ class DuplicateWaiters:
         with self._lock:
             self._lanes = list(filter(lambda lane: lane[0] is not running, self._lanes))
 
+    def all_items(self) -> list[WorkItem]:
+        """Return the messages that any lane is claiming or running."""
+        return [item for running, claiming in self._lanes for item in (*claiming.copy().values(), *running.copy().values())]
+
     def has_issued(self, token: str) -> bool:
         """Return whether this trigger issued the claim token."""
         return token.startswith(self._token_prefix)

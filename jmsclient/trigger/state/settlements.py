@@ -35,6 +35,7 @@ class Settlements:
         in_flight: InFlight,
         *,
         peer: Callable[[], Peer],
+        release_counts: Callable[[], bool],
         flush: Callable[[float | None], None],
         commit: Callable[[], None] | None,
         is_handler_running: Callable[[], bool],
@@ -45,6 +46,7 @@ class Settlements:
             context: The lane's settings and services.
             in_flight: The running messages.
             peer: Returns the connected broker, for tracing.
+            release_counts: Returns whether the broker counts a release as a delivery.
             flush: Waits until the broker has processed the settlements.
             commit: In a transacted lane, commits the messages that were accepted without a handler.
             is_handler_running: Delays `commit` while true, because it would also commit part of the handler's transaction (TR-37).
@@ -57,6 +59,7 @@ class Settlements:
         self._duplicate_waiters = in_flight.duplicate_waiters
         self._flush = flush
         self._peer = peer
+        self.release_counts = release_counts
         self._commit = commit
         self._is_handler_running = is_handler_running
         self._accepted: list[Arrival] = []
@@ -72,7 +75,7 @@ class Settlements:
         self._in_flight.untrack(item)
         if self._duplicate_waiters.callbacks:
             self._notify_copies(item)
-        if self._stop_flags.detached:
+        if self._stop_flags.detached and (not item.is_taken or self._context.declaration.transacted):
             text = "finished after its trigger was disabled, too late to acknowledge; the broker will redeliver it"
             self._log.emit("stale_acknowledge", item, logging.WARNING, text)
             return
@@ -149,8 +152,14 @@ class Settlements:
         self._settlements.append((arrival, outcome))
 
     def release_unstarted(self, arrivals: Sequence[Arrival]) -> None:
-        """Release a stopping lane's waiting messages at once, without counting a delivery."""
+        """Release a stopping or suspended lane's waiting messages at once, without counting a delivery."""
         self._intake.settle(arrivals, RELEASE)
+
+    def _release_buffered(self, predicate: Callable[[Arrival], bool] | None) -> int:
+        """Release the kept messages that match and return their number. If they return to this lane, they are New (TR-30)."""
+        if self.release_counts():
+            self._in_flight.unseen.returned([each for each in filter(predicate, self._intake.queue.copy()) if not each.settled])
+        return self._intake.release_buffered(predicate)
 
     def is_releasing(self, receiver: Receiver) -> bool:
         """Return whether this iteration will release a message of `receiver`."""
@@ -202,10 +211,10 @@ class Settlements:
         demand.withdraw()
         yield
         with suppress(JmsClientError):  # a failure here loses only the order, not a message
-            intake.release_buffered(is_blocked)
+            self._release_buffered(is_blocked)
             self._flush(clock.monotonic() + DRAIN_TIMEOUT)
             # Release again, because some brokers cannot confirm that no message is still in transit.
-            if intake.release_buffered(is_blocked):
+            if self._release_buffered(is_blocked):
                 self._flush(clock.monotonic() + DRAIN_TIMEOUT)
         demand.resume(Pause.ORDER)
         if demand.is_active:

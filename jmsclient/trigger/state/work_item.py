@@ -11,6 +11,7 @@ import hashlib
 import math
 import re
 from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any
 
 from jmsclient.errors import MessageFormatError
@@ -34,6 +35,7 @@ _PLACEHOLDER = re.compile(
       | ID:AMQP_BINARY:(?:(?:00)+|(?:20|09|0A|0D)+)""",
     re.VERBOSE,
 )
+_numbers = count()
 _KIND_PREFIXES = {kind.value: kind.value.encode() + b"\0" for kind in MessageKind}  # keyed by text, because hashing an enum is slow
 
 
@@ -110,6 +112,8 @@ class WorkItem:
     fencing_token: int = 0
     freed_by_operator: bool = False
     """Whether an operator has released the message while its handler is still running (OP-11)."""
+    has_failed: bool = False
+    """Whether `FailureStreak` has seen the message's final failure."""
     history_lost: bool = False
     """Whether the claim found no entry in a store that may have lost data (TR-53)."""
     outcome: str = "done"
@@ -123,7 +127,7 @@ class WorkItem:
     renew_at: float | None = None
     renew_until: float | None = None
     requeued: bool = False
-    """Whether a policy has returned the message to its queue, at once or after a delay."""
+    """Whether a policy has returned the message to its queue or the buffer, at once or after a delay."""
     resolved: bool = False
     """Whether the resolver has classified the message as New."""
     retries: int = 0
@@ -145,6 +149,7 @@ class WorkItem:
         self.id = id
         self.source = source
         self.token = token
+        self.number = next(_numbers)  # orders the messages of all lanes by when they left their buffers
 
     def restore_message(self) -> None:
         """Replace `message` with the message as the broker delivered it, which undoes the application's changes."""

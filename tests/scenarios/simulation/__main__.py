@@ -17,7 +17,7 @@ from greenlet import GreenletExit
 from jmsclient.testing.fixture.environment import isolated_settings
 from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.schedule import Schedule
-from tests.scenarios.simulation.settings import FEATURES
+from tests.scenarios.simulation.settings import FEATURES, RARE_PAIRS
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -37,6 +37,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--with", dest="features", action="append", default=[], choices=FEATURES, metavar="FEATURE", help="always draw this feature"
     )
+    parser.add_argument("--pairs", action="store_true", help="always draw two rare features, another pair for each seed")
     parser.add_argument("--near", choices=PLANTED, metavar="FAULT", help="keep to the circumstances in which that fault shows")
     arguments = parser.parse_args()
     if arguments.seed is not None:
@@ -48,7 +49,8 @@ def run_schedule(arguments: argparse.Namespace, seed: int) -> list[str]:
     fixed = PLANTED[arguments.near].circumstances if arguments.near else {}
     if arguments.outbox:
         fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
-    schedule = Schedule(seed, fixed, arguments.features)
+    pair = RARE_PAIRS[seed % len(RARE_PAIRS)] if arguments.pairs else ()
+    schedule = Schedule(seed, fixed, [*arguments.features, *pair])
     if arguments.trace:
         print(*schedule.trace, sep="\n")
     return [f"seed {seed}: {violation}" for violation in schedule.violations]

@@ -130,7 +130,8 @@ class FinalState:
             or (config.on_max_deliveries == "acknowledge" and self.deployment.broker.deliveries[order.name] > config.max_deliveries)
             or (config.source == "topic" and closed)
             or (config.on_commit and any(run.committed for run in order.runs) and bool(self.faults & (CLOSE_FAULTS | DELAY_FAULTS)))
-            or (self.is_taken(order) and bool(self.faults & {"kill", "disable"}))  # neither leaves a stop report
+            or (self.is_taken(order) and "kill" in self.faults)  # a kill leaves no stop report
+            or (self.is_taken(order) and "disable" in self.faults and config.close_policy == "DELIVER_CURRENT")
         )
 
     def is_taken(self, order: Order) -> bool:
@@ -326,7 +327,7 @@ def order_is_kept(state: FinalState) -> Iterator[str]:
 
 def batches_commit_in_order(state: FinalState) -> Iterator[str]:
     """Check that the batches of an ordered trigger commit their orders in sequence, also after a rollback (TR-48, TR-62)."""
-    if state.config.parameter == "transaction" and state.config.non_persistent == "check":
+    if state.config.parameter == "transaction" and state.config.non_persistent != "bypass":
         committed = [run.order for run in state.application.runs if run.committed]
         for first, second in _successive_orders(state, in_batches=True):
             if first in committed and second in committed and committed.index(second) < committed.index(first):
@@ -361,11 +362,10 @@ def rate_limit_holds(state: FinalState) -> Iterator[str]:
     if config.rate_limit is None or not state.faults <= HARMLESS_FAULTS | REFUSAL_FAULTS:
         return
     rate = parse_rate(config.rate_limit)
-    batch_size = max(config.batch, config.micro_batch * config.concurrency if config.micro_batch > 1 else 1)
     for worker in dict.fromkeys(run.worker for run in state.application.runs):
         runs = [run for run in state.application.runs if run.worker is worker]
         runs = [run for run in runs if config.retry is None or not _is_queued_retry(run, runs)]
-        for first, last in zip(runs, runs[batch_size:], strict=False):
+        for first, last in zip(runs, runs[config.batch :], strict=False):
             if last.started - first.started < rate.seconds / rate.messages - 0.2:
                 yield f"{first.name} to {last.name} began within {last.started - first.started:.2f} s"
 

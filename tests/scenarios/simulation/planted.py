@@ -21,6 +21,7 @@ from tests.scenarios.simulation.faults import (
     refuse_sends,
     restart,
     send_again,
+    set_clock,
     stall_link,
 )
 
@@ -280,6 +281,13 @@ PLANTED = {
         "pass",
         "nothing_is_stuck",
         {"transacted": True, "faults": [stall_link], "points": ["open"], "seconds": 40},
+    ),
+    "micro-batches-hoard-permits": PlantedFault(
+        "trigger.pipeline.admission:AdmissionControl.__init__",
+        "if context.rate_limiter is not None",
+        "if False",
+        "rate_limit_holds",
+        {**SERIAL, "micro_batch": 3, "handler": "async", "rate_limit": "1/s", "faults": [set_clock]},
     ),
     "reconnect-doubts-buffered-messages": PlantedFault(
         "trigger.state.in_flight:UnseenMessages.lost",

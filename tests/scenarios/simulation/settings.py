@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations
 from types import SimpleNamespace
 from typing import Any
 
@@ -85,6 +86,9 @@ messages. `delivery_delay` applies to the messages that go through an outbox. Wi
 begins and ends on its event loop instead of on a thread. Unless `message_ids` is "uuid", the message id is the key. With
 "reused", two orders share each id. With `java_client`, the connection has the capabilities of a Java client.
 """
+
+RARE_PAIRS = list(combinations((name for name, (probability, _, _) in FEATURES.items() if probability <= 0.25), 2))
+"""The pairs of features that chance alone seldom turns on together."""
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",

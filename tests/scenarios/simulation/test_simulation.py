@@ -18,7 +18,7 @@ from jmsclient import TriggerOptions
 from jmsclient.worker.definition import TriggerSettings
 from tests.scenarios.simulation.faults import FAULTS
 from tests.scenarios.simulation.planted import PLANTED
-from tests.scenarios.simulation.settings import COMMON, EXEMPT, FEATURES
+from tests.scenarios.simulation.settings import COMMON, EXEMPT, FEATURES, RARE_PAIRS
 
 ROOT = Path(__file__).parents[3]
 SCHEDULES, SCHEDULES_PER_TEST = 3000, 500
@@ -56,6 +56,13 @@ def test_seed_gives_same_trace_regardless_of_earlier_schedules() -> None:
 @pytest.mark.parametrize("first", range(0, SCHEDULES, SCHEDULES_PER_TEST))
 def test_random_schedules_violate_no_invariant(first: int) -> None:
     assert_no_violation(simulate("--first", first, "--schedules", SCHEDULES_PER_TEST))
+
+
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.timeout(600)
+def test_pairs_of_rare_features_violate_no_invariant() -> None:
+    assert_no_violation(simulate("--pairs", "--schedules", 3 * len(RARE_PAIRS)))
 
 
 @pytest.mark.slow

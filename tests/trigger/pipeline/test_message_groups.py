@@ -1,9 +1,16 @@
-"""A trigger warns if it may run the messages of one group at the same time."""
+"""A trigger warns if it may run the messages of one group at the same time, and groups affect only their own batches."""
+
+from dataclasses import replace
 
 import pytest
 
-from jmsclient import Worker
-from jmsclient.testing import Jms
+from jmsclient import Message, Worker
+from jmsclient.testing import Jms, ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.testing.scripted.links import ScriptedReceiver
+from tests.support.waiting import wait_until
+
+Q = "queue:///rows"
 
 
 @pytest.mark.rule("TR-71")
@@ -33,3 +40,36 @@ def test_overlapping_groups_get_one_warning(caplog, settings, advice):
             jms.settled()
     warnings = [text for text in caplog.messages if "at the same time" in text]
     assert [advice in text for text in warnings] == [True] * bool(advice)
+
+
+def batch_worker(backend, batches):
+    worker = Worker(backend.url)
+
+    @worker.trigger(Q, concurrency=2, batch=3, batch_wait=600)
+    def load(rows: list[str]):
+        batches.append("".join(rows))
+
+    return worker
+
+
+def test_only_grouped_messages_skip_the_batch_wait():
+    batches = []
+    with (
+        ScriptedBackend(replace(DEFAULT_CAPABILITIES, order_property="JMSXGroupID")) as backend,
+        batch_worker(backend, batches) as worker,
+    ):
+        backend.deliver(Q, [Message(row, properties={"JMSXGroupID": "customer-7"}) for row in "abc"])
+        wait_until(lambda: len(backend.settlements) == 3)
+        backend.deliver(Q, ["d"])
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.admission.throttle._batch_deadline)
+        backend.deliver(Q, ["e", "f"])
+        wait_until(lambda: batches == ["a", "b", "c", "def"])
+
+
+def test_receiver_that_cannot_fill_batches_gets_one_warning(backend, monkeypatch, events):
+    monkeypatch.setattr(ScriptedReceiver, "fills_batches", False)
+    monkeypatch.setattr(ScriptedReceiver, "keeps_groups", True)
+    with batch_worker(backend, batches := []):
+        backend.deliver(Q, ["a"])
+        wait_until(lambda: batches == ["a"])
+    assert ["ordered=False" in event.text for event in events if event.name == "batch_wait_ignored"] == [True]

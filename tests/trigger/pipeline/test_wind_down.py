@@ -137,3 +137,57 @@ def test_worker_restarts_release_no_messages_on_rabbitmq(request, broker, query)
             wait_until(lambda enough=enough: len(ran) >= enough)
             assert [trigger_report.released for trigger_report in worker.stop().triggers] == [0]
     assert ran == list(range(100))
+
+
+@pytest.mark.rule("TR-30")
+@pytest.mark.parametrize("order", [{}, {"concurrency": 3, "order_by": "key"}, {"transacted": True}])
+@pytest.mark.parametrize("policy", [{"on_error": "redeliver"}, {"on_retry_failure": "suspend"}])
+def test_messages_released_behind_failed_ones_run_without_a_history(backend, events, order, policy):
+    backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS[:6]])
+    worker, ran = Worker(backend.url, history=None), []
+
+    @worker.trigger(Q, prefetch=10, **order, **policy)
+    def book(order: str):
+        ran.append(order)
+        if order in ("00", "02"):
+            raise TransientError
+
+    with worker:
+        wait_until(lambda: worker.triggers[Q].resume() or not (backend.waiting(Q) or backend.unsettled(Q)))
+    assert ran == ORDERS[:6]
+    assert [event.name for event in events].count("order_needs_history") == 1
+
+
+@pytest.mark.rule("TR-59")
+@pytest.mark.parametrize("settings", [{"ordered": False}, {"ordered": False, "transacted": True}])
+def test_failures_return_the_buffer_once_with_a_durable_history(backend, tmp_path, caplog, settings):
+    backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS[:6]])
+    worker = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db")
+
+    @worker.trigger(Q, prefetch=10, suspend_after=1, on_error="acknowledge", **settings)
+    def book(order: str):
+        raise KeyError(order)
+
+    with worker:
+        trigger = worker.triggers[Q]
+        wait_until(lambda: trigger.state == "suspended" and len(backend.waiting(Q)) == 5)
+        trigger.resume()
+        wait_until(lambda: trigger.counters["completed"] == 2 and len(backend.unsettled(Q)) == 4)
+    assert "releases 4 unprocessed messages" in caplog.text
+    assert "so it cannot run them first" in caplog.text
+
+
+@pytest.mark.rule("TR-59")
+@pytest.mark.parametrize("case", ["none", "cautious", "bypassed", "ordered"])
+def test_failures_keep_the_messages_that_a_release_would_harm(backend, tmp_path, monkeypatch, caplog, case):
+    monkeypatch.setattr("jmsclient.history.sql.sqlite.connection.SqliteConnection.is_cautious", lambda *_: case == "cautious")
+    backend.deliver(Q, ORDERS[:6], persistent=case != "bypassed")
+    worker = Worker(backend.url, history=None if case == "none" else f"sqlite:{tmp_path}/history.db")
+
+    @worker.trigger(Q, prefetch=10, suspend_after=1, non_persistent="bypass", on_error="acknowledge", ordered=case == "ordered")
+    def book(order: str):
+        raise KeyError(order)
+
+    with worker:
+        wait_until(lambda: Verb.ACCEPT in verbs(backend))
+    assert "releases 5 unprocessed messages" in caplog.text
