@@ -55,6 +55,7 @@ IN_DOUBT_REASONS = {
     "resolver_timed_out": "The resolver timed out.",
     "timeout": "The handler exceeded its timeout and may still be running.",
     "id_reused": "The message has a known id but a different body.",
+    "key_changed": "The history has the XML key only in the form of an earlier release, which different messages may share.",
     "in_progress": "The message arrived while another worker was handling it.",
     "failed": "The message failed permanently, and there is no error destination.",
     "send_in_doubt": "The handler ran, but the broker did not confirm the messages that it sent.",

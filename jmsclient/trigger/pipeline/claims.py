@@ -22,6 +22,7 @@ from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import may_compute_key
+from jmsclient.trigger.declaration.xml_keys import AmbiguousId, ElementId, ElementKey
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
@@ -92,7 +93,7 @@ class ClaimBatcher:
         Consecutive messages are claimed together if they have the same delivery count and the same id source (such as "uuid").
         """
         group: list[WorkItem] = []
-        source, count, hashed = None, 0, False
+        source, count, hashed, has_id_from = None, 0, False, self._id_from is not None
         build_message, new_token, keeps_origin = Message.received, self._new_token, self._declaration.reads_dead_letters
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
@@ -129,6 +130,8 @@ class ClaimBatcher:
                         continue
             if (earlier := content.earlier_reading()) is not None:
                 self._set_earlier_key(item, earlier)
+            if has_id_from and type(key) is ElementId:
+                item.earlier_key, self._has_seen_earlier_key = key.earlier, True
             if item.source != source or delivery_count != count or has_hash is not hashed or len(group) == MAX_GROUP_SIZE:
                 if group:
                     self._claim_group(group)
@@ -164,6 +167,13 @@ class ClaimBatcher:
             raise
         except BaseException as error:
             raise MessageFormatError(f"id_from raised {type(error).__name__}: {describe_error(error)}") from error
+        if type(key) is not ElementKey:
+            return self._stored_key(key)
+        element_id = ElementId(self._stored_key(str(key)))
+        element_id.earlier = AmbiguousId(self._stored_key(key.joined_text)) if key.joined_text else None
+        return element_id
+
+    def _stored_key(self, key: str) -> tuple[str, str]:
         if not is_usable_id(key):
             raise MessageFormatError("id_from: the key is a placeholder such as the nil UUID, or is not valid text")
         # Prefix the destination, because the messages of a join set, such as an order and its payment, may have the same key.

@@ -15,6 +15,7 @@ _CAUSES = {
     "resolver_timed_out": "the resolver timed out",
     "timeout": "its handler timed out and is still running",
     "id_reused": "an earlier message had the same id and a different body",
+    "key_changed": "the history has its XML key only in the form of an earlier release, which different messages may share",
     "in_progress": "another delivery of it is being handled",
     "send_in_doubt": "its handler ran, but the broker did not confirm its outgoing messages",
     "not_committed": "its transaction was not confirmed, and the broker cannot redeliver a message that was read ahead",
