@@ -27,6 +27,7 @@ from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.client_log import hide_in_log
 from jmsclient_jvm.errors import (
     AddressMissingError,
+    PublishingPausedError,
     SendRefusedAtCommitError,
     describe,
     find_secrets,
@@ -38,6 +39,7 @@ from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.refusals import SendRefusals
 from jmsclient_jvm.runtime import attach_thread, detach_thread
+from jmsclient_jvm.congestion import Congestion
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
 from jmsclient_jvm.tls.warnings import is_first_warning, plain_hosts, warn_of_clear_text
@@ -68,6 +70,9 @@ class JvmContext:
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.refusals = SendRefusals(self.clock)
+        self.congestion = Congestion()
+        self.sending: set[Any] = set()
+        """The slots whose threads are inside a send."""
         self.pool_ties: WeakValueDictionary[object, Any] = WeakValueDictionary()
         """The `ConsumerTies` that the receivers of each consumer pool share."""
         self.own_temporaries: dict[str, Any] = {}
@@ -97,6 +102,7 @@ class JvmContext:
         self._warn_of_settings(factory)
         self.prefetches = self.profile.prefetches(factory) if settings.client_prefetch is None else settings.client_prefetch
         self.reserves_groups = self.profile.reserves_groups(factory)
+        self.pipelines_sends = self.profile.pipelines_sends(factory)
         self.max_sessions = settings.sessions or self.profile.max_sessions
         self.poll_milliseconds = max(1, round(1000 * (settings.poll_interval or self.profile.poll_interval)))
         self.has_contacted_broker = True
@@ -188,6 +194,7 @@ class JvmContext:
         """
         translated = self.translate(error)
         if self.profile.is_send_refusal(error):
+            self.refusals.pauses += isinstance(translated, PublishingPausedError)
             if not self.refusals.are_expected:  # a batch can cause hundreds of reports
                 emit("connection", "send_refused", f"{self.endpoint} refused a send: {translated}", level=logging.WARNING)
             self.refusals.expect()
@@ -240,6 +247,8 @@ class JvmContext:
 
     def disconnect(self) -> None:
         """Close all Java resources."""
+        for slot in self.sending.copy() if self.profile.interrupts_sends else ():
+            slot.end_send()
         self.profile.disconnected()
         for dependent in self.dependents.copy():
             if isinstance(dependent, self.api.Connection):

@@ -26,6 +26,14 @@ class HandleLimitError(errors.ResourceAllocationError):
     """A session may open no further producer or consumer."""
 
 
+class RoomAvailableError(errors.ResourceAllocationError):
+    """ActiveMQ Classic has blocked a send of a transaction until its queue had room, and has then dropped it. Repeat the send."""
+
+
+class PublishingPausedError(errors.DestinationPausedError):
+    """Universal Messaging has paused publishing. We infer that a commit which fails for that reason has published nothing."""
+
+
 class SendRefusedAtCommitError(errors.TransactionRolledBackError):
     """The broker rolled a transaction back, because it had refused a send for which the client did not wait."""
 

@@ -12,6 +12,8 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
+import jpype
+
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConnectionLostError, JmsClientError
 from jmsclient_jvm.context import JvmContext
@@ -37,6 +39,8 @@ class SerialExecutor:
         self._tasks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._lock = threading.Lock()  # guards `_thread`
         self._thread: threading.Thread | None = None
+        self.java_thread: Any = None
+        """The running thread as Java knows it."""
 
     @property
     def is_current(self) -> bool:
@@ -105,6 +109,7 @@ class SerialExecutor:
 
     def _run(self) -> None:
         with self._context.java_thread():
+            self.java_thread = jpype.JClass("java.lang.Thread").currentThread()
             while self._run_next():
                 pass
 
@@ -114,7 +119,7 @@ class SerialExecutor:
             with self._lock:
                 if self._tasks.empty():
                     self._timers.clear()
-                    self._thread = None
+                    self._thread = self.java_thread = None
                     return False
         elif self._context.failure is None:
             try:

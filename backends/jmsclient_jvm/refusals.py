@@ -20,6 +20,8 @@ class SendRefusals:
     def __init__(self, clock: Clock) -> None:
         self.missing_addresses = 0
         """The number of commits that have failed because an address was missing."""
+        self.pauses = 0
+        """The number of sends that the client has reported to the ExceptionListener because publishing was paused."""
         self._clock = clock
         self._expected_until = -math.inf
         self._by_address: dict[str, tuple[float, JmsClientError]] = {}

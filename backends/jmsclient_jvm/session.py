@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Literal
 
 import jpype
@@ -24,7 +26,7 @@ from jmsclient.errors import (
 from jmsclient.transport.contract import ACCEPT, Receiver, ReceiverSpec, Sender, Sink, TransportSession
 from jmsclient.transport.default_outcome import default_outcome
 from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
-from jmsclient_jvm.errors import AddressFullError, AddressMissingError
+from jmsclient_jvm.errors import AddressFullError, AddressMissingError, PublishingPausedError
 from jmsclient_jvm.receivers.automatic import AutoAcknowledgeReceiver, BrowsingReceiver, ListeningReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
@@ -32,7 +34,8 @@ from jmsclient_jvm.receivers.pooled import PooledReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
 from jmsclient_jvm.receivers.shared_session import SharedSessionReceiver
 from jmsclient_jvm.receivers.transacted import SpareReceiver, TransactedReceiver, Transaction
-from jmsclient_jvm.sender import JvmSender
+from jmsclient_jvm.sending.committing import CommittingSender
+from jmsclient_jvm.sending.direct import DirectSender
 from jmsclient_jvm.slot import Slot
 from jmsclient_jvm.temporaries import TemporaryDestinations
 
@@ -46,12 +49,34 @@ class JvmSession(TransportSession):
         self._context = context
         self._sessions = sessions
         self._temporaries = temporaries
-        self._slot = Slot(context, TRANSACTED if context.has_transactions else AUTO, on_idle=self._close_unused_session)
-        self._executor = self._slot.executor
+        self._slot = self._create_slot()
+        self._slot_lock = threading.Lock()  # guards the replacement of `_slot`
         self._transaction = Transaction(self._slot) if transacted else None
         self._receivers: set[PollingReceiver] = set()
         sessions.add(self)
         context.sessions.senders.add(self._request_close_if_unused)
+
+    @property
+    def slot(self) -> Slot:
+        """The slot for the next call. A blocked send outside a transaction keeps its slot, so that it holds up no other."""
+        if self._slot.is_detached:
+            with self._slot_lock:
+                if self._slot.is_detached:
+                    self._slot = self._create_slot()
+        return self._slot
+
+    @property
+    def is_closed(self) -> bool:
+        return self not in self._sessions
+
+    @property
+    def is_at_limit(self) -> bool:
+        return self._context.sessions.has_met_limit
+
+    def _create_slot(self) -> Slot:
+        mode = TRANSACTED if self._context.has_transactions else AUTO
+        slot: Slot = Slot(self._context, mode, on_idle=lambda: self._close_unused_session(slot))
+        return slot
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> Receiver:
         self._check_open()
@@ -93,7 +118,9 @@ class JvmSession(TransportSession):
 
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:
         self._check_open()
-        future = self._executor.submit(lambda: JvmSender(self._slot, destination, transacted=self._transaction is not None))
+        slot = self.slot
+        kind = CommittingSender if slot.is_transacted and self._transaction is None else DirectSender
+        future = slot.executor.submit(lambda: kind(self, slot, destination))
         return future.wait(deadline, f"opening {display_name(destination)}")
 
     @waits
@@ -113,12 +140,12 @@ class JvmSession(TransportSession):
     def commit(self, deadline: float | None) -> WaitSteps[None]:
         if self._context.failure is not None:
             raise TransactionRolledBackError(f"the connection was lost before the commit: {self._context.failure}")
-        future = self._executor.submit(self._open_transaction().commit)
+        future = self._slot.executor.submit(self._open_transaction().commit)
         try:
             yield from future.wait_in_steps(deadline, "the commit")
         except TransactionRolledBackError:
             raise
-        except (ConfigurationError, AddressFullError, AddressMissingError) as error:  # Artemis refuses a send only at the commit
+        except (ConfigurationError, AddressFullError, AddressMissingError, PublishingPausedError) as error:  # a send was refused
             self._context.refusals.record(error)
             raise TransactionRolledBackError(f"the broker refused the transaction: {error}") from error
         except JmsClientError as error:
@@ -126,12 +153,16 @@ class JvmSession(TransportSession):
 
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
-        yield from self._executor.submit(self._open_transaction().undo).wait_in_steps(deadline, "the rollback")
+        transaction = self._open_transaction()
+        if self._slot.is_sending:
+            self._slot.cancel_send()
+        yield from self._slot.executor.submit(transaction.undo).wait_in_steps(deadline, "the rollback")
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         self._check_open()
         self._check_unused(f"subscription {name!r}", lambda spec: spec.name == name and spec.kind != "shared")
-        future = self._executor.submit(lambda: self._slot.session.unsubscribe(name), IllegalStateError)
+        slot = self.slot
+        future = slot.executor.submit(lambda: slot.session.unsubscribe(name), IllegalStateError)
         future.wait(deadline, f"deleting subscription {name!r}")
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
@@ -148,33 +179,40 @@ class JvmSession(TransportSession):
 
     def begin_close(self) -> list[SignalSafeFuture[None]]:
         """Start closing, and return the futures to wait for."""
-        if self not in self._sessions:
+        if self.is_closed:
             return []
         self._sessions.discard(self)
         self._context.sessions.senders.discard(self._request_close_if_unused)
         receivers = [receiver for receiver in self._receivers.copy() if not receiver.is_disposed]
         for receiver in receivers:
             receiver.is_closed = True
-        return [self._executor.submit(self._slot.close, ConnectionLostError), *(receiver.begin_dispose() for receiver in receivers)]
+        slot = self.slot
+        cancelled = [slot.cancel_send(closes=True)] if slot.is_sending and slot.is_transacted else []
+        closed = slot.executor.submit(slot.close, ConnectionLostError)
+        disposed = [receiver.begin_dispose() for receiver in receivers]
+        if cancelled:  # the slot's executor may stay blocked until the connection closes
+            return cancelled if self._transaction else cancelled + disposed
+        return [closed, *disposed]
 
-    def _has_unused_session(self) -> bool:
+    def _has_unused_session(self, slot: Slot) -> bool:
         transaction = self._transaction
-        return self._slot.has_session and (transaction is None or (not transaction.receivers and self._slot.work.is_empty))
+        return slot.has_session and (not transaction.receivers and slot.work.is_empty if transaction else not slot.is_detached)
 
     def _request_close_if_unused(self) -> bool:
-        if is_unused := self._has_unused_session():
-            self._executor.post(self._close_unused_session)
+        slot = self._slot
+        if is_unused := self._has_unused_session(slot):
+            slot.executor.post(partial(self._close_unused_session, slot))
         return is_unused
 
-    def _close_unused_session(self) -> None:
+    def _close_unused_session(self, slot: Slot) -> None:
         """Close the idle JMS session, unless a transaction needs it. The next send opens another."""
-        if self._has_unused_session():
+        if self._has_unused_session(slot):
             with suppress(jpype.JException):
-                self._slot.reset()
+                slot.reset()
 
     def _check_open(self) -> None:
         self._context.check()
-        if self not in self._sessions:
+        if self.is_closed:
             raise IllegalStateError("this session is closed")
 
     def _check_unused(self, description: str, uses: Callable[[ReceiverSpec], bool]) -> None:

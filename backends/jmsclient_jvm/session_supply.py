@@ -74,6 +74,8 @@ class SessionSupply:
         self._has_capacity = False
         """Whether an extra session was closed since the last refusal."""
         self._contended_until = 0.0
+        self.has_met_limit = False
+        """Whether the broker has refused a session of this connection."""
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
         """One callback per sender. Each starts closing the sender's session if it is unused, and returns whether it was unused."""
@@ -106,6 +108,7 @@ class SessionSupply:
                 except jpype.JException as error:
                     if not self.is_limit(error):
                         raise
+                    self.has_met_limit = True
                     # Another session may have closed since the broker's refusal, so retry once even if `_free_capacity` finds
                     # nothing to close.
                     was_freeing_capacity, is_freeing_capacity = is_freeing_capacity, self._free_capacity(keeps_reserve)
@@ -208,6 +211,7 @@ class SessionSupply:
         reason = self._context.translate(error, ResourceAllocationError)
         if isinstance(reason, ConnectionLostError):
             raise reason from None
+        self.has_met_limit = True
         self._retry_at, self._has_capacity = time.monotonic() + RETRY_INTERVAL, False
         if is_needed and not self._has_warned and self._context.failure is None:
             self._has_warned = True

@@ -6,16 +6,20 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import jpype
 
-from jmsclient.errors import IllegalStateError
+from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.errors import IllegalStateError, TransactionRolledBackError
 from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
-from jmsclient_jvm.errors import HandleLimitError
+from jmsclient_jvm.errors import HandleLimitError, PublishingPausedError
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.session_supply import Shrink
+
+T = TypeVar("T")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -27,6 +31,9 @@ class UnitOfWork:
     has_releases: bool = False
     has_receives: bool = False
     has_sends: bool = False
+    is_cancelled: bool = False
+    pauses: int = 0
+    """The value of `SendRefusals.pauses` at the first send."""
     last_message: Any = None
     """The last Java message that was received. In CLIENT mode, acknowledging it acknowledges all messages of the session."""
 
@@ -45,6 +52,9 @@ class Slot:
         self.work = UnitOfWork()
         self.is_transacted = mode == TRANSACTED
         self.is_closed = False
+        self.is_detached = False
+        """Whether a blocked send has this slot to itself."""
+        self._send_lock = threading.Lock()  # keeps the executor in its send while another thread ends that send
         self.is_for_receiving = False
         self.producers: dict[object, Any] = {}
         """The session's Java producers, by sender. A sender whose producer was closed opens another."""
@@ -90,10 +100,55 @@ class Slot:
             with suppress(jpype.JException):  # the session's next call reports a lost connection
                 producer.close()
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether the executor is inside a send, which the broker may block."""
+        return self in self.context.sending
+
+    def send(self, call: Callable[[], T]) -> T:
+        """Make a Java call that sends messages."""
+        work, context = self.work, self.context
+        if not work.has_sends:
+            work.has_sends, work.pauses = True, context.refusals.pauses
+        context.sending.add(self)
+        try:
+            if work.is_cancelled:
+                raise TransactionRolledBackError("the send was cancelled")
+            return call()
+        finally:
+            with self._send_lock:
+                context.sending.discard(self)
+            if work.is_cancelled:
+                jpype.JClass("java.lang.Thread").interrupted()  # clears the flag
+
+    def cancel_send(self, *, closes: bool = False) -> SignalSafeFuture[None]:
+        """Doom the transaction, and call `end_send` on another thread. Any thread may call this method."""
+        work, executor = self.work, SerialExecutor(self.context, "cancel")
+        work.is_cancelled = work.has_releases = True
+        future = executor.submit(partial(self.end_send, work, closes=closes))
+        executor.release_thread()
+        return future
+
+    def end_send(self, work: UnitOfWork | None = None, *, closes: bool = False) -> None:
+        """Free the room that a blocked transaction takes on the broker, unless `work` has ended. The send may stay blocked."""
+        with self._send_lock, suppress(jpype.JException):
+            if not self.is_sending or (work or self.work) is not self.work:
+                return
+            if self.context.profile.interrupts_sends:
+                self.executor.java_thread.interrupt()
+            elif closes:
+                session, self._session, self.is_closed = self._session, None, True
+                if session is not None:
+                    session.close()  # the only call that JMS allows from a second thread
+            elif self._session is not None:
+                self.context.profile.roll_back_blocked(self._session)
+
     def commit(self) -> None:
         """Consume every message that the session has received."""
         work, self.work = self.work, UnitOfWork()
         if self.is_transacted and self._session is not None:
+            if work.has_sends and work.pauses != self.context.refusals.pauses:
+                raise PublishingPausedError("publishing was paused during the transaction")
             if work.has_sends or not self.is_for_receiving:
                 self.context.profile.commit_sends(self._session)
             else:

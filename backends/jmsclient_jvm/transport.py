@@ -192,7 +192,7 @@ class JvmTransport(Transport):
             commit_takes_delivered=True,
             max_unsettled=context.max_sessions,
             prefetch_by_default=False,
-            pipelines_sends=False,
+            pipelines_sends=context.pipelines_sends,
             assigns_message_ids=True,
             destination_properties=True,
             depth_inquiry=True,

@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 PREFETCH = 100
 TRANSACTION_SIZE = 100
 """The maximum number of messages per transaction."""
+BLOCKED_TIMEOUT = 2.0
+"""Seconds after which a blocked transaction of several messages gives up, because it may fill the queue by itself."""
 SELECTION_TIMEOUT = 5.0
 """Seconds to wait for the next message from a receiver that selects messages by their ids."""
 IDLE_TIMEOUT = 1.0
@@ -154,12 +156,15 @@ class DeadLetterQueue:
             contents = [message.content for message in group]
             route = self._core.transport.check_queue(target, contents, self._deadline())
             outgoing = self._outgoing(group, route, delay)
+            self._session.keeps_waiting = (lambda _, seconds: seconds < BLOCKED_TIMEOUT) if len(group) > 1 else None
             try:
                 self._send_and_accept(group, partial(self._senders.send, route, outgoing))
             except SendError as error:
                 if not self._transacted:
                     self.drop(_confirmed(group, outgoing, error))
                 raise
+            finally:
+                self._session.keeps_waiting = None
 
     def publish(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
         """Send the messages to a topic or exchange, and leave the dead letters on this queue."""

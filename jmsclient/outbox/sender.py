@@ -18,6 +18,8 @@ from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temp
 
 MAX_BATCH_SECONDS = 1.0
 """The seconds after which a batch starts no further send, so that the batch ends within its lease."""
+MAX_OVERRUN = 1.5
+"""The further seconds after which a Java client starts no commit. Another relay takes the same rows when the lease ends."""
 CAPACITY_TIMEOUT = 0.5
 REQUEST_TIMEOUT = 5.0
 CONFIRM_TIMEOUT = 30.0
@@ -79,6 +81,7 @@ class BatchSender:
                 if session.connection.capabilities.assigns_message_ids:
                     for content in contents:
                         keep_identity(content)
+                session.wait_while(lambda *_: self._clock.monotonic() < deadline + MAX_OVERRUN)
                 sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
             confirmed_ids = set(error.confirmed) if isinstance(error, SendError) else ()

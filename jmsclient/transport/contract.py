@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from jmsclient.clock import Clock
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, Topic, display_name
@@ -32,7 +33,7 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.endpoint import Endpoint, Peer
 from jmsclient.transport.outcomes import ACCEPT, EXPIRE, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, Verb
 from jmsclient.transport.receiver import Arrival, PositionStore, QueueReadAhead, Receiver, ReceiverSpec, Sink, SubscriptionKind
-from jmsclient.transport.sender import Begun, Receipt, Sender
+from jmsclient.transport.sender import Begun, KeepsWaiting, Receipt, Sender
 
 if TYPE_CHECKING:
     from jmsclient.transport.administration import Administration, DestinationStatistics
@@ -83,6 +84,20 @@ class TransportSession(ABC):
 
     In a transacted session, sends and ACCEPT outcomes join the transaction. Other outcomes take effect at once.
     """
+
+    keeps_waiting: KeepsWaiting | None = None
+    """The core sets this for a backend that cannot tell a full destination from a slow broker. Such a backend calls it several
+    times a second while a send waits. In a transacted session, it replaces the send's deadlines."""
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether a further session would take the place of another, although `open_session` does not refuse it."""
+        return False
+
+    @property
+    def send_standstill(self) -> Standstill | None:
+        """The wait of the send that is in progress in this session's transaction. A backend need not report it."""
+        return None
 
     @abstractmethod
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> Receiver:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
+from jmsclient.destination import Destination
 from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.message import PlainContent
+
+KeepsWaiting = Callable[[Destination, float], bool]
+"""Returns whether to keep waiting for a send to this destination that has made no progress for this many seconds."""
 
 
 class Receipt:

@@ -131,7 +131,8 @@ class FakeSession:
     def createConsumer(self, *_):
         return FakeConsumer(self)
 
-    createDurableSubscriber = createConsumer
+    def createDurableSubscriber(self, *_):
+        return FakeConsumer(self)
 
     def commit(self):
         provider = self.provider
@@ -167,7 +168,7 @@ class FakeContext(JvmContext):
         self.profile.queue_traits = lambda *_: provider.traits
         self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
         self.pool_ties, self.prefetching_factory, self.profile.overfetches_after_timeout = {}, None, True
-        self.failure, self.pending, self._ended = None, set(), threading.Lock()
+        self.failure, self.pending, self.sending, self._ended = None, set(), set(), threading.Lock()
         self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100
 
     def create_session(self, mode):

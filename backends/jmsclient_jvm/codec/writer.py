@@ -26,6 +26,7 @@ class SentHeaders(NamedTuple):
     timestamp: int
     expiration: int
     priority: int
+    delivery_time: int = 0
 
 
 def time_to_live(content: PlainContent, now: float) -> int:

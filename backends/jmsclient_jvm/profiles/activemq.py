@@ -26,7 +26,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import GROUP_ID, Capabilities
 from jmsclient.transport.contract import Endpoint
-from jmsclient_jvm.errors import SendRefusedAtCommitError, causes, describe, standard_error
+from jmsclient_jvm.errors import RoomAvailableError, SendRefusedAtCommitError, causes, describe, standard_error
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.tls.failures import handshake_error, tls_error
 from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
@@ -39,6 +39,7 @@ _HUNG_UP = re.compile(r"EOFException|Connection reset|Wire format negotiation|ch
 _ROLLBACK_ONLY = "Transaction marked rollback only"
 _CLASSIC_REFUSALS: dict[str, type[JmsClientError]] = {
     _ROLLBACK_ONLY: SendRefusedAtCommitError,
+    "completed while waiting for space": RoomAvailableError,
     "DestinationDoesNotExistException": InvalidDestinationError,
     "ResourceAllocationException": ResourceAllocationError,
     "is not authorized to write": ConfigurationError,
@@ -129,6 +130,7 @@ class ArtemisProfile(_ActiveMqProfile):
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
     overfetches_after_timeout = True
+    interrupts_sends = True
     short_waits_keep_order = True
     individual_acknowledge = (101, "getCoreMessage.acknowledge")  # The core client buffers these acknowledgements until the commit.
     _factory_class = _tls_factory_class = "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory"
@@ -206,7 +208,10 @@ class ArtemisProfile(_ActiveMqProfile):
         return native_id if isinstance(native_id, str) and not native_id.startswith("ID:AMQP_UUID:") else None
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        return replace(detected, order_property=GROUP_ID, pipelines_sends=True)
+        return replace(detected, order_property=GROUP_ID)
+
+    def pipelines_sends(self, factory: Any) -> bool:
+        return True
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
@@ -239,6 +244,8 @@ class OpenWireProfile(_ActiveMqProfile):
         factory.getPrefetchPolicy().setQueuePrefetch(0)
         factory.getPrefetchPolicy().setDurableTopicPrefetch(0)
         factory.getPrefetchPolicy().setOptimizeDurableTopicPrefetch(0)
+        # At a full queue, an asynchronous send stops the whole connection. With a producer window, the broker drops it instead.
+        factory.setAlwaysSyncSend(True)
         factory.setWatchTopicAdvisories(False)  # otherwise temporary queues need a broker with advisories
         policy = factory.getRedeliveryPolicy()  # by default the client delays redeliveries and gives up after six
         policy.setMaximumRedeliveries(-1)
@@ -262,6 +269,12 @@ class OpenWireProfile(_ActiveMqProfile):
         message = session.createObjectMessage()
         message.setContent(jpype.JClass("org.apache.activemq.util.ByteSequence")(serialized))
         return message
+
+    def pipelines_sends(self, factory: Any) -> bool:
+        return not factory.isAlwaysSyncSend()
+
+    def roll_back_blocked(self, session: Any) -> None:
+        session.rollback()
 
     def commit_sends(self, session: Any) -> None:
         """Roll a refused transaction back by its id. The client forgets it, but the broker would keep its messages locked."""
@@ -297,7 +310,6 @@ class OpenWireProfile(_ActiveMqProfile):
             delayed_delivery=True,
             priorities=False,
             browse_limit=400,
-            pipelines_sends=True,
         )
 
     def queue_traits(self, session: Any, source: Any, subscription: str | None, client_id: Any) -> QueueTraits | None:

@@ -63,6 +63,8 @@ class Profile:
     """Whether a `receive` that times out requests another message, so that the consumer may hold one message too many."""
     new_consumer_takes_message: ClassVar[bool] = False
     """Whether a consumer gets a message before its first `receive`, even with the client's prefetch off."""
+    interrupts_sends: ClassVar[bool] = False
+    """Whether interrupting its thread ends a blocked send without harm to the connection."""
     wildcards_span_queues: ClassVar[bool] = False
     """Whether a wildcard consumer takes messages from the matching queues, rather than copies from a queue of its own."""
     knows_delivery_limits: ClassVar[bool] = False
@@ -252,6 +254,13 @@ class Profile:
     def object_message(self, session: Any, serialized: bytes) -> Any:
         """Return an ObjectMessage with this body, or None if the client can build one only from a deserialized object."""
         return None
+
+    def pipelines_sends(self, factory: Any) -> bool:
+        """Return whether the sends of a transaction share one round trip."""
+        return False
+
+    def roll_back_blocked(self, session: Any) -> None:
+        """Roll a session back while another thread is blocked in its send, if the client allows that."""
 
     def commit_sends(self, session: Any) -> None:
         """Commit a transaction that may contain sends."""

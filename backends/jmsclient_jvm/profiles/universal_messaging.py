@@ -7,9 +7,10 @@ from typing import Any
 
 import jpype
 
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.errors import PublishingPausedError, causes
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.urls import jndi_parameters, servers
 
@@ -32,6 +33,12 @@ class UniversalMessagingProfile(Profile):
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
         return replace(detected, reply_rule="webmethods")
+
+    def is_send_refusal(self, exception: Any) -> bool:
+        return any(type(cause).__name__.endswith("nPublishPausedException") for cause in causes(exception))
+
+    def error(self, exception: Any, text: str) -> JmsClientError | None:
+        return PublishingPausedError(f"{text}; retry after publishing is resumed") if self.is_send_refusal(exception) else None
 
     def configure(self, factory: Any) -> None:
         for name, value in _NO_RECONNECT.items():

@@ -40,7 +40,7 @@ from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
 from jmsclient_jvm.receivers.ties import (
     NEGLECT_TIMEOUT,
     STANDBY_INTERVAL,
-    Admission,
+    SourceAccess,
     ConsumerRefusedError,
     ConsumerTies,
     HasConsumer,
@@ -190,11 +190,11 @@ class PollingReceiver(Receiver):
             by_session.setdefault(id(arrival.tag), []).append(arrival)
         refused = []
         for group in by_session.values():
-            persistent = [arrival for arrival in group if arrival.content.persistent and not arrival.settled]
+            persistent = [arrival for arrival in group if arrival.content.header("persistent") and not arrival.settled]
             if persistent and (delay := self._plan_expiry(group)) is not None:
                 self._roll_back_expired(group, delay)
             else:
-                self.settle([arrival for arrival in group if not arrival.content.persistent], EXPIRE)
+                self.settle([arrival for arrival in group if not arrival.content.header("persistent")], EXPIRE)
                 refused += persistent
         return refused
 
@@ -302,7 +302,7 @@ class PollingReceiver(Receiver):
     def _fail(self, error: JmsClientError) -> None:
         if isinstance(error, ConsumerRefusedError):
             self._recover(error)
-            if self.ties.admission is Admission.STANDBY:
+            if self.ties.access is SourceAccess.STANDBY:
                 self._pause(STANDBY_INTERVAL)
             return
         address = self.spec.destination.address

@@ -29,7 +29,7 @@ from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.receivers.slot_pool import IDLE_TIMEOUT, SlotPool
-from jmsclient_jvm.receivers.ties import Admission, HasConsumer
+from jmsclient_jvm.receivers.ties import SourceAccess, HasConsumer
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 INITIAL_SINGLE_RECEIVES = 16
@@ -70,7 +70,7 @@ class ReadAheadReceiver(SettlingReceiver):
 
     def open(self) -> None:
         super().open()
-        admits_more = self.ties.admission in (Admission.OPEN, Admission.UNKNOWN)
+        admits_more = self.ties.access in (SourceAccess.OPEN, SourceAccess.UNKNOWN)
         self._may_prefetch = self.spec.kind == "queue" and admits_more and self._can_use_second_connection()
         if self._may_prefetch and self._context.profile.individual_acknowledge:
             self._singles_remaining = 0

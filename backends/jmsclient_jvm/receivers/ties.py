@@ -48,7 +48,7 @@ class ConsumerRefusedError(IllegalStateError):
     """The source admits no further consumer. `ConsumerTies` has recorded that, so it is no failure."""
 
 
-class Admission(Enum):
+class SourceAccess(Enum):
     """What is known about the consumers that the source admits."""
 
     OPEN = auto()
@@ -76,7 +76,7 @@ class Grouping(Enum):
     """A new consumer makes the broker reassign all groups, so all open before the first receive and close only in a suspension."""
 
 
-_LIMITED, _TIED_GROUPS = Admission.LIMITED, (Grouping.KEPT, Grouping.FIXED)  # for speed, because each message needs them
+_LIMITED, _TIED_GROUPS = SourceAccess.LIMITED, (Grouping.KEPT, Grouping.FIXED)  # for speed, because each message needs them
 
 
 class ConsumerTies:
@@ -89,7 +89,7 @@ class ConsumerTies:
     def __init__(self, spec: ReceiverSpec, *, reserves_groups: bool = False, holds_back: bool = False) -> None:
         self.plan = spec.consumers or ConsumerPlan()
         self.grouping = Grouping.WATCHED if reserves_groups and self.plan.groups != "ignored" else Grouping.IGNORED
-        self.admission = Admission.UNKNOWN if self.grouping is Grouping.WATCHED and not holds_back else Admission.OPEN
+        self.access = SourceAccess.UNKNOWN if self.grouping is Grouping.WATCHED and not holds_back else SourceAccess.OPEN
         self.is_suspended = False
         self._spec, self._reserves_groups, self._holds_back = spec, reserves_groups, holds_back
         self._address = spec.destination.address
@@ -108,12 +108,12 @@ class ConsumerTies:
 
     @property
     def is_limited(self) -> bool:
-        return self.admission is _LIMITED
+        return self.access is _LIMITED
 
     @property
     def keeps_consumers(self) -> bool:
         """Whether every open consumer stays open and keeps polling."""
-        return self.admission is _LIMITED or self.grouping in _TIED_GROUPS
+        return self.access is _LIMITED or self.grouping in _TIED_GROUPS
 
     @property
     def needs_consumer(self) -> bool:
@@ -129,7 +129,7 @@ class ConsumerTies:
     def may_close(self, occasion: Occasion, *, is_empty: bool) -> bool:
         """Return whether a consumer may be closed on this occasion. `is_empty` is whether its session holds no message."""
         if not self.keeps_consumers:
-            return is_empty or self.admission is Admission.OPEN
+            return is_empty or self.access is SourceAccess.OPEN
         if occasion is Occasion.NEGLECT and (self.grouping is not Grouping.FIXED or self.is_suspended):
             return is_empty and (self._traits.max_consumers > 1 or not (self.is_limited and self.consumers == 1))
         return is_empty and occasion is Occasion.REPEATED_FAILURE
@@ -177,8 +177,8 @@ class ConsumerTies:
         """Record that the broker has admitted the holder's consumer."""
         with self._lock:
             self._holders.add(holder)
-        if self.admission is Admission.STANDBY:
-            self.admission = Admission.LIMITED if self._admitted < math.inf else Admission.UNKNOWN
+        if self.access is SourceAccess.STANDBY:
+            self.access = SourceAccess.LIMITED if self._admitted < math.inf else SourceAccess.UNKNOWN
             emit("connection", "took_over", f"this process has taken over {display_name(self._address)}", destination=self._address)
 
     def refused(self, now: float) -> None:
@@ -186,8 +186,8 @@ class ConsumerTies:
         if count := self.consumers:
             self._refused_until = now + REFUSAL_TIMEOUT
             self._keep_within(count)
-        elif self.admission is not Admission.STANDBY:
-            self.admission = Admission.STANDBY
+        elif self.access is not SourceAccess.STANDBY:
+            self.access = SourceAccess.STANDBY
             text = f"{display_name(self._address)} admits no further consumer; this process takes over when another consumer closes"
             emit("connection", "standby", text, destination=self._address)
 
@@ -200,8 +200,8 @@ class ConsumerTies:
             if traits.max_consumers <= self.plan.handlers:  # a higher limit matters only once it is reached
                 self._limit = traits.max_consumers
                 self._keep_within(self._limit)
-            elif self.admission is Admission.UNKNOWN:
-                self.admission = Admission.OPEN
+            elif self.access is SourceAccess.UNKNOWN:
+                self.access = SourceAccess.OPEN
         expects_groups = self.grouping is Grouping.WATCHED and (self.plan.groups == "expected" or self._traits.rebalances_groups)
         awaited = self._traits.consumers_before_dispatch
         if self._receives_in_parallel and (expects_groups or self.has_groups or awaited > 1):
@@ -246,7 +246,7 @@ class ConsumerTies:
         self.grouping = Grouping.FIXED if is_fixed else Grouping.KEPT
 
     def _keep_within(self, count: float) -> None:
-        self.admission, self._admitted = Admission.LIMITED, count
+        self.access, self._admitted = SourceAccess.LIMITED, count
         if count < self.plan.handlers:
             self.warn_of_idle_handlers(
                 f"the queue is exclusive or limits its consumers, so this process has at most {count} "

@@ -12,6 +12,7 @@ from typing import Any
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver, may_have_taken_message
@@ -130,8 +131,19 @@ class TransactedReceiver(PollingReceiver):
         if not self._slot.is_closed and self._context.failure is None:
             self._transaction.settle(arrivals, outcome)
 
+    @waits
+    def drain(self, deadline: float | None) -> WaitSteps[None]:
+        if not self._slot.is_sending or self._total_requested > self._total_served:  # a blocked send occupies the executor
+            yield from as_steps(super().drain, deadline)
+
+    def close(self, deadline: float | None) -> None:
+        if self._slot.is_sending:
+            self.is_closed = True
+            self.begin_dispose()
+        super().close(deadline)
+
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
-        return [self.executor.submit(lambda: None)]
+        return [] if self._slot.is_sending else [self.executor.submit(lambda: None)]
 
     def close_idle_consumer(self) -> None:
         """Close the Java consumer if the transaction is empty. The next poll uses another."""

@@ -30,6 +30,7 @@ from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.pool import CLOSE_TIMEOUT, ConnectionPool
+from jmsclient.transport.sender import KeepsWaiting
 
 SEND_TIMEOUT = 30.0
 IDLE_TIMEOUT = 10.0
@@ -70,7 +71,16 @@ class PooledSession:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._session.keeps_waiting = None
         self._on_return(self, error is not None and not is_permanent(error))
+
+    @property
+    def is_at_limit(self) -> bool:
+        return self._session.is_at_limit
+
+    def wait_while(self, keeps_waiting: KeepsWaiting | None) -> None:
+        """Set `TransportSession.keeps_waiting` until the session returns to the pool."""
+        self._session.keeps_waiting = keeps_waiting
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
         """Send the messages and commit them on this transacted session.

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, SendError, TransactionRolledBackError
@@ -29,6 +30,7 @@ class ReconnectingSender(Sender):
     def __init__(self, session: ReconnectingSession, destination: Destination) -> None:
         self._session = session
         self._destination = destination
+        self._standstill_cause = f"{display_name(destination)} may be full, or a transaction's sends may exceed its limit"
         self._opened: OpenedSender | None = None
         self._last_batch: weakref.ref[ReconnectingBatch] | None = None
 
@@ -94,6 +96,9 @@ class ReconnectingSender(Sender):
             assert opened is not None
             inner, batch = None if batch is None else batch.inner, None
             transaction_was_empty, session.has_work = not session.has_work, True
+            opened[0].keeps_waiting, standstill = session.keeps_waiting, None
+            if session.transacted:
+                session.sends.add(standstill := Standstill(session.transport.clock, self._standstill_cause))
             try:
                 if inner is not None:
                     return (yield from as_steps(inner.finish, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
@@ -116,6 +121,9 @@ class ReconnectingSender(Sender):
                 ):
                     raise self._rollback_error(error) from error
                 raise
+            finally:
+                if standstill is not None:
+                    session.sends.discard(standstill)
 
     def _is_lost(self, opened: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
         """Wait briefly for the backend to report a lost connection. Return whether the connection of `opened` is lost."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import (
@@ -111,6 +112,16 @@ class ReconnectingSession(TransportSession):
         """Whether the open transaction contains any sends or accepts."""
         self._work_lost = False  # whether part of the open transaction was lost with a connection
         self.transacted = transacted
+        self.sends: set[Standstill] = set()
+        """The sends in progress, if the session is transacted."""
+
+    @property
+    def is_at_limit(self) -> bool:
+        return (inner := self.inner) is not None and inner.is_at_limit
+
+    @property
+    def send_standstill(self) -> Standstill | None:
+        return longest_standstill(self.sends.copy())
 
     # -- losing and restoring the connection ------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from jmsclient.errors import DestinationPausedError, JmsClientError, SendError, 
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.jms.sending.outgoing import MessageIds, build_content
-from jmsclient.jms.sending.send_errors import is_outage, is_permanent, is_unclassified
+from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent, is_unclassified
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
@@ -27,6 +27,7 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Sender
 from jmsclient.transport.replies import concerns_temporary, dropping_late_replies, reply_destination
+from jmsclient.transport.sender import KeepsWaiting
 from jmsclient.trigger.delivery import PendingMessage
 from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
 from jmsclient.trigger.execution.send_watch import SendWatch
@@ -147,24 +148,26 @@ class Publisher:
             self._clock.wakeup().wait(min(remaining, FIRST_RETRY_DELAY))
 
     def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
-        """Send in a transaction, and retry while the destination is paused.
+        """Send in a transaction, and retry while the destination is paused, or while a Java client reports it as full.
 
-        The transaction stays open during the pause, because each rollback would count against the delivery limit.
+        The transaction stays open meanwhile, because each rollback would count against the delivery limit.
         """
         delay, contents = 0.0, part.contents
         while True:
             try:
-                with self.watch.attempt(part.destination.address) if delay else nullcontext():
+                with self.watch.attempt(part.destination.address):
                     return _send_in_transaction(senders, part.destination, contents)
-            except (DestinationPausedError, SendError) as error:
+            except JmsClientError as error:
+                is_paused = isinstance(error.__cause__ if isinstance(error, SendError) else error, DestinationPausedError)
+                if not (is_paused or (is_backpressure(error) and self._transport.capabilities.commit_takes_delivered)):
+                    raise
                 if isinstance(error, SendError):
-                    if not isinstance(error.__cause__, DestinationPausedError):
-                        raise
                     contents = contents[len(error.confirmed) :]
                 if call.state is not SENDING:  # the trigger is stopping, and has marked the call as failed
                     raise
                 if not delay:
-                    self.queue.warn_of_delay(part.destination, error)
+                    advice = "" if is_paused else "; if that queue is empty, the transaction may exceed its limit"
+                    self.queue.warn_of_delay(part.destination, f"{error}{advice}")
             delay = next_delay(delay, FIRST_RETRY_DELAY, MAX_RETRY_DELAY)
             self._clock.wakeup().wait(delay)
 
@@ -252,18 +255,30 @@ class Publisher:
         return refused
 
     def _send_for_handlers(
-        self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool
+        self,
+        destination: Destination,
+        contents: Sequence[PlainContent],
+        deadline: float | None,
+        atomic: bool,
+        keeps_waiting: KeepsWaiting,
     ) -> None:
         with dropping_late_replies(destination):
-            self._send(destination, contents, deadline, atomic)
+            self._send(destination, contents, deadline, atomic, keeps_waiting)
 
     def _send(
-        self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, atomic: bool = False
+        self,
+        destination: Destination,
+        contents: Sequence[PlainContent],
+        deadline: float | None,
+        atomic: bool = False,
+        keeps_waiting: KeepsWaiting | None = None,
     ) -> None:
         self._transport.any_connected(deadline)  # the transport reports an outage, so it does not count as a stalled destination
         sessions = self._resources.sessions
         with self.watch.attempt(destination.address), sessions.borrow(self, destination, deadline, transacted=atomic) as session:
+            session.wait_while(keeps_waiting)
             (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
+            self.queue.adapt_overlap(is_at_limit=session.is_at_limit)
 
 
 def _unsendable(sender: Sender, part: PublicationPart) -> dict[str, JmsClientError]:

@@ -25,10 +25,15 @@ from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary
+from jmsclient.transport.sender import KeepsWaiting
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
-"""The maximum number of a trigger's concurrent sends, each on its own session. One thread is reserved for first attempts."""
+"""The maximum number of a trigger's concurrent sends, each on its own session, unless its batches overlap. One thread is reserved
+for first attempts."""
+MAX_OVERLAP = 32
+BLOCKED_TIMEOUT = 2.0
+"""The equivalent of `ATTEMPT_TIMEOUT` for a Java client, where a slow broker looks like a full destination."""
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one send attempt waits for credit or a connection before it frees its thread for other destinations."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.02, 1.0
@@ -54,10 +59,10 @@ class SendMode(Enum):
 
 CheckLimits = Callable[[Publication], dict[str, JmsClientError]]
 """A function that checks a call's messages against their destinations' known limits, and returns the refusals by token."""
-SendBatch = Callable[[Destination, list[PlainContent], float | None, bool], None]
+SendBatch = Callable[[Destination, list[PlainContent], float | None, bool, KeepsWaiting], None]
 """A function that sends one batch to a destination and waits for the confirmation.
 
-Its last two arguments are the deadline for send capacity, and whether to use a transaction.
+Its last arguments are the deadline for send capacity, whether to use a transaction, and `TransportSession.keeps_waiting`.
 """
 
 
@@ -98,7 +103,7 @@ class SendQueue:
         self._check = check
         self._send = send
         self._mode = mode
-        self._backlogs_per_destination = 1
+        self._backlogs_per_destination = self._max_overlap = 1
         self._lock = threading.Lock()  # guards the fields below, the backlogs and their publications; never held during a send
         self._backlogs: dict[tuple[str, int], SendBacklog] = {}
         self._thread_count = 0
@@ -106,9 +111,20 @@ class SendQueue:
         """The wakeups of the threads that wait for the time of a retry."""
         self._closed = False
 
-    def overlap_batches(self) -> None:
-        """Allow several batches in flight per destination, so that a later call can overtake an earlier one."""
-        self._backlogs_per_destination = MAX_THREADS - 1  # one thread stays available for the other destinations
+    def overlap_batches(self, calls: int = MAX_THREADS - 1) -> None:
+        """Allow up to one batch in flight per call and destination, so that a later call can overtake an earlier one."""
+        self._max_overlap = min(calls, MAX_OVERLAP)
+        self.adapt_overlap(is_at_limit=True)
+
+    def adapt_overlap(self, *, is_at_limit: bool) -> None:
+        """Allow one more batch in flight after a send, or only a few if the broker is short of sessions."""
+        self._backlogs_per_destination = min(
+            self._max_overlap, MAX_THREADS - 1 if is_at_limit else self._backlogs_per_destination + 1
+        )
+
+    @property
+    def _max_threads(self) -> int:
+        return max(MAX_THREADS, self._backlogs_per_destination + 1)  # one thread stays available for the other destinations
 
     def submit(self, publications: Sequence[Publication], on_done: Callable[[Publication], None]) -> None:
         """Queue the outgoing messages of these handler calls (one `Publication` per call), in order.
@@ -195,14 +211,19 @@ class SendQueue:
         deadline = self._clock.deadline(SEND_TIMEOUT if last_attempt_timed_out else ATTEMPT_TIMEOUT)
         atomic = mode is SendMode.ATOMIC and len(contents) > len(backlog.sending)
         error = None
+
+        def keeps_waiting(_: Destination, seconds: float) -> bool:
+            return seconds < BLOCKED_TIMEOUT and not any(publication.withdrawn for publication in backlog.sending)
+
         try:
-            self._send(backlog.destination, contents, deadline, atomic)
+            self._send(backlog.destination, contents, deadline, atomic, keeps_waiting)
         except BaseException as failure:  # noqa: BLE001  # the error is passed on to the publications of this attempt
             error = failure
         with self._lock:
             batch = backlog.sending
-            warn = self._record_result(backlog, error) and not backlog.warned
-            backlog.warned |= warn
+            is_blocked = self._record_result(backlog, error)
+            warn = is_blocked and not any(other.warned for other in self._backlogs_of(backlog.destination))
+            backlog.warned |= is_blocked
             has_gap = error is not None and mode is SendMode.ADAPTIVE and any(publication.has_gap for publication in batch)
             if has_gap or (error is not None and _is_refusal(error)):
                 self._resources.refusals.add(backlog.destination)
@@ -211,7 +232,7 @@ class SendQueue:
         if warn:
             self.warn_of_delay(backlog.destination, error)
 
-    def warn_of_delay(self, destination: Destination, error: BaseException | None) -> None:
+    def warn_of_delay(self, destination: Destination, error: object) -> None:
         address = destination.address
         text = (
             f"trigger {display_name(self._trigger)!r} cannot send to {display_name(address)} ({error}); "
@@ -251,7 +272,7 @@ class SendQueue:
         Skip a backlog that is being sent. Also skip one that needs a retry, if only the thread reserved for first attempts is left.
         """
         backlogs = self._backlogs.values()
-        may_retry = sum([backlog.error is not None for backlog in backlogs if backlog.sending]) < MAX_THREADS - 1
+        may_retry = sum([backlog.error is not None for backlog in backlogs if backlog.sending]) < self._max_threads - 1
         available = [backlog for backlog in backlogs if not backlog.sending and (may_retry or backlog.error is None)]
         return min(available, key=lambda backlog: backlog.retry_at, default=None)
 
@@ -260,7 +281,7 @@ class SendQueue:
             return
         if self._timers:
             self._timers.pop().wake()
-        elif self._thread_count < min(MAX_THREADS, len(self._backlogs)):
+        elif self._thread_count < min(self._max_threads, len(self._backlogs)):
             self._thread_count += 1
             self._resources.run(self._run, f"jmsclient-{self._trigger}-publisher-{self._thread_count}")
 
@@ -273,7 +294,7 @@ class SendQueue:
             self._choose_backlog(publication.parts[0].destination).waiting.append(publication)
 
     def _backlogs_of(self, destination: Destination) -> list[SendBacklog]:
-        keys = ((destination.route, number) for number in range(self._backlogs_per_destination))
+        keys = ((destination.route, number) for number in range(self._max_overlap))
         return [self._backlogs[key] for key in keys if key in self._backlogs]
 
     def _choose_backlog(self, destination: Destination) -> SendBacklog:

@@ -19,6 +19,7 @@ from typing import Any
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Clock
 from jmsclient.concurrency.uninterrupted import await_uninterrupted
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import (
     ConnectionLostError,
     HistoryUnavailableError,
@@ -44,6 +45,7 @@ from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED,
 from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import WorkItem
 
+BLOCKED_WARNING_DELAY, BLOCKED_WARNING_INTERVAL = 3.0, 300.0
 CLOSED_BEFORE_COMMIT = "the trigger was disabled or stopped before the commit"
 Members = Sequence[tuple[WorkItem, Delivery]]
 """The messages of a handler call, each with its delivery."""
@@ -193,6 +195,19 @@ class HandlerTransaction:
         self._handler_session = HandlerSession(self.lane_session, self._connection)
         self._commit_failed = False
         self._closed = False
+        self._name, self._warn_at = name, 0.0
+        self.transport_session.keeps_waiting = self._keeps_waiting
+
+    def _keeps_waiting(self, destination: Destination, seconds: float) -> bool:
+        """Wait for a blocked send with the transaction open, because each rollback would count against the delivery limit."""
+        if seconds >= BLOCKED_WARNING_DELAY and (now := self._clock.monotonic()) >= self._warn_at:
+            self._warn_at = now + BLOCKED_WARNING_INTERVAL
+            text = (
+                f"trigger {display_name(self._name)!r} waits to send to {display_name(destination)}, which may be full; if that "
+                "queue is empty, the transaction may exceed the queue's limit: raise the limit, or use outbox=True instead"
+            )
+            emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._name, destination=destination.address)
+        return not self._closed
 
     def grant_access(self, *, current_thread_only: bool) -> Session | AsyncSession:
         """Return the session for the next handler call. Call this on the handler's thread or in its task."""

@@ -21,6 +21,7 @@ from jmsclient_jvm.slot import Slot
 from tests.support.waiting import TIMEOUT, wait_until
 
 JARS = os.environ["BROKER_JARS"]
+PIPELINED = "&set.alwaysSyncSend=false"
 
 
 def activemq(name):
@@ -88,13 +89,14 @@ def test_late_reply_is_dropped(url, name, caplog, options, has_replied, kind):
 
 
 @pytest.mark.parametrize("transacted", [False, True])
-def test_full_queue_fails_only_its_own_send(broker, url, name, caplog, transacted):
+@pytest.mark.parametrize("pipelines", [False, True])
+def test_full_queue_fails_only_its_own_send(broker, url, name, caplog, transacted, pipelines):
     queue_on(broker, name).getMemoryUsage().setLimit(1)
-    with connect(url) as connection:
+    with connect(url + PIPELINED * pipelines) as connection:
         connection.send(name, "fills the queue", persistent=False)
         session = connection.create_session(AcknowledgeMode.TRANSACTED if transacted else AcknowledgeMode.AUTO)
         producer = session.create_producer(name)
-        if transacted:
+        if transacted and pipelines:
             producer.send("refused at the commit")
             with pytest.raises(TransactionRolledBackError):
                 session.commit()
@@ -105,9 +107,38 @@ def test_full_queue_fails_only_its_own_send(broker, url, name, caplog, transacte
     assert "reconnecting" not in caplog.text
 
 
-def test_message_whose_commit_was_refused_is_redelivered_in_order(broker, url, name):
+@pytest.mark.parametrize("transacted", [False, True])
+def test_handler_waits_for_a_full_queue_that_refuses_its_send(broker, url, name, caplog, transacted):
     queue_on(broker, f"{name}.full").getMemoryUsage().setLimit(1)
     worker, calls = Worker(url, history="memory:"), []
+
+    @worker.trigger(name, transacted=transacted)
+    def book(order: str, delivery: Delivery):
+        calls.append(order)
+        delivery.send(f"{name}.full", order)
+
+    with connect(url) as connection, worker:
+        connection.send(f"{name}.full", "fills the queue", persistent=False)
+        connection.send(name, "tea")
+        wait_until(lambda: "it keeps the messages and retries" in caplog.text)
+        consumer = connection.create_session().create_consumer(f"{name}.full")
+        assert [consumer.receive(TIMEOUT).text for _ in range(2)] == ["fills the queue", "tea"]
+    assert calls == ["tea"]
+
+
+def test_send_that_a_small_queue_refuses_goes_out_in_parts(broker, url, name):
+    queue_on(broker, name).getMemoryUsage().setLimit(20_000)
+    lines, received = [str(number).ljust(2000) for number in range(40)], []
+    with connect(url) as connection:
+        connection.create_session().create_consumer(name, listener=lambda message: received.append(message.text))
+        connection.create_session().create_producer(name).send_many(lines)
+        wait_until(lambda: len(received) >= len(lines))
+    assert received == lines
+
+
+def test_message_whose_commit_was_refused_is_redelivered_in_order(broker, url, name):
+    queue_on(broker, f"{name}.full").getMemoryUsage().setLimit(1)
+    worker, calls = Worker(url + PIPELINED, history="memory:"), []
 
     @worker.trigger(name, transacted=True)
     def book(order: str, delivery: Delivery):

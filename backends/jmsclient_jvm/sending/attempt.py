@@ -1,0 +1,110 @@
+"""One attempt to send messages in a transaction of our own, which the calling thread and the session's thread share.
+
+JMS cannot time a send out, and a broker may block it for hours. So the caller does not end the Java call. It only decides whether
+the commit may start, and until then the messages are known to be unsent.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+
+from jmsclient.message import PlainContent
+from jmsclient.transport.contract import Receipt
+from jmsclient_jvm.codec.writer import SentHeaders
+from jmsclient_jvm.sending.producer import JavaProducer
+from jmsclient_jvm.slot import Slot
+
+RESUME_TIMEOUT = 5.0
+"""Seconds for which a message that the broker has finally taken stays uncommitted, so that its caller's retry can commit it."""
+
+
+class AttemptState(Enum):
+    """Whether an attempt's commit may start."""
+
+    WANTED = auto()
+    LEFT = auto()
+    """The caller has stopped waiting. Its retry may `resume` the attempt, which keeps its place among the blocked producers."""
+    CANCELLED = auto()
+    COMMITTING = auto()
+
+
+WANTED, LEFT, CANCELLED, COMMITTING = AttemptState
+
+
+class SendAttempt:
+    """Sends and commits messages on the slot's executor. `future` gives their receipts, or none if no commit has started."""
+
+    def __init__(self, slot: Slot, producer_on: Callable[[Slot], JavaProducer], messages: Sequence[PlainContent]) -> None:
+        self.slot = slot
+        self.messages = messages
+        self.state = WANTED
+        self.is_started = False
+        self.progressed_at = time.monotonic()
+        self._producer_on = producer_on
+        self._lock = threading.Lock()  # guards `state` and `_awaits_commit`
+        self._awaits_commit = False
+        self._sent: list[SentHeaders] = []
+        self.future = slot.executor.submit(self._run)
+
+    def stop(self, state: AttemptState = CANCELLED) -> bool:
+        """Keep the commit from starting. Return False if it is too late."""
+        with self._lock:
+            if self.state in (WANTED, LEFT):
+                self.state = state
+            return self.state is not COMMITTING
+
+    def resume(self, content: PlainContent) -> bool:
+        """Let an attempt that its caller has left commit after all, if it has this very message. Return whether it has."""
+        with self._lock:
+            if self.state is not LEFT or _fingerprint(content) != _fingerprint(self.messages[0]):
+                return False
+            self.state, self.messages = WANTED, [content]
+            if self._awaits_commit:
+                self._awaits_commit, self.future = False, self.slot.executor.submit(self._commit)
+        return True
+
+    def detach(self, on_end: Callable[[SendAttempt], object]) -> None:
+        """Take the slot away from other sends, and close it when this attempt has ended."""
+        slot = self.slot
+
+        def end() -> None:
+            self.stop()
+            slot.close()
+            on_end(self)
+
+        slot.is_detached = True
+        slot.executor.post(lambda: slot.executor.post_later(RESUME_TIMEOUT if self.state in (WANTED, LEFT) else 0.0, end))
+
+    def _run(self) -> list[Receipt]:
+        if self.slot.is_detached or self.state is CANCELLED:
+            return []
+        self.is_started = True
+        self._producer = producer = self._producer_on(self.slot)
+        with producer.rolling_back_on_error():
+            producer.ensure_open()
+            for send in producer.calls(self.messages):
+                if self.state is CANCELLED:
+                    break
+                self.progressed_at = time.monotonic()
+                self._sent += send()
+        return self._commit()
+
+    def _commit(self) -> list[Receipt]:
+        with self._lock:
+            self._awaits_commit, receipts = self.state is LEFT, []
+            if self.state is WANTED and self.slot.work.has_sends and not self.slot.work.has_releases:
+                self.state, self.progressed_at = COMMITTING, time.monotonic()
+                receipts = list(map(self._producer.apply_headers, self.messages, self._sent))
+            elif self._awaits_commit:
+                return []
+        with self._producer.rolling_back_on_error():
+            (self.slot.commit if receipts else self.slot.abort)()
+        return receipts
+
+
+def _fingerprint(content: PlainContent) -> object:
+    """Return more than the id, because a dead letter keeps the id that its sender chose."""
+    return content.message_id, content.body(), content.properties()

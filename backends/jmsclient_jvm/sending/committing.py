@@ -1,0 +1,122 @@
+"""The sender of a session that is not transacted. It commits its sends, because only a commit confirms them on every provider.
+
+A call has one commit, unless the destination blocks or refuses that many messages. The attempt is then rolled back, and the
+messages go out in smaller parts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
+from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError
+from jmsclient.message import PlainContent
+from jmsclient.transport.contract import Receipt
+from jmsclient_jvm.errors import SendRefusedAtCommitError
+from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
+from jmsclient_jvm.sending.base import CHECK_INTERVAL, JvmSender
+from jmsclient_jvm.sending.producer import JavaProducer
+from jmsclient_jvm.slot import Slot
+
+BLOCKED_AFTER = 1.5
+"""Seconds without progress after which an attempt counts as blocked."""
+RETRY_INTERVAL = 0.05
+
+
+class CommittingSender(JvmSender):
+    """Sends in transactions of its own."""
+
+    @waits
+    def send(
+        self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
+    ) -> WaitSteps[list[Receipt]]:
+        messages, deadline = list(messages), self._deadline(room_deadline, confirm_timeout)
+        receipts: list[Receipt] = []
+        attempt, waiting_since = None, time.monotonic()
+        try:
+            while len(receipts) < len(messages):
+                attempt = self._begin(messages[len(receipts) :])
+                if attempt and (part := (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))):
+                    receipts += part
+                    deadline, waiting_since = self._deadline(room_deadline, confirm_timeout), time.monotonic()
+                else:
+                    clock = self._context.clock
+                    yield from as_steps(SignalSafeFuture(clock).wait_until, clock.deadline(RETRY_INTERVAL))
+                attempt = None
+                if len(receipts) < len(messages) and self._gives_up(deadline, waiting_since):
+                    raise self._full_error()
+        except JmsClientError as error:
+            in_commit = len(attempt.messages) if attempt and attempt.state is COMMITTING else 0
+            failure = self._failure(error, messages, receipts, len(receipts) + in_commit)
+            raise failure from failure.__cause__
+        return receipts
+
+    def _gives_up(self, deadline: float | None, waiting_since: float) -> bool:
+        return self._context.clock.remaining(deadline) == 0 or not self._is_wanted(time.monotonic() - waiting_since)
+
+    def _begin(self, messages: Sequence[PlainContent]) -> SendAttempt | None:
+        """Start or resume the next attempt. Return None while the destination blocks one that its caller no longer waits for."""
+        congestion, route = self._context.congestion, self._destination.route
+        if congestion.blocked:
+            blocked: list[SendAttempt] = [attempt for attempt, name in congestion.blocked.copy().items() if name == route]
+            if resumed := next((attempt for attempt in blocked if attempt.resume(messages[0])), None):
+                return resumed
+            if any(attempt.state in (LEFT, CANCELLED) and not attempt.future.done for attempt in blocked):
+                return None
+        return SendAttempt(self._session.slot, self._producer_on, messages[: congestion.part_size(route)])
+
+    def _producer_on(self, slot: Slot) -> JavaProducer:
+        if (producer := self._producer).slot is not slot:
+            producer = self._producer = JavaProducer(slot, self._destination)
+        return producer
+
+    def _finish(
+        self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None, *, is_partial: bool
+    ) -> WaitSteps[list[Receipt]]:
+        """Return the attempt's receipts, or none if its messages are unsent and may be tried again at once."""
+        context, count, was_synchronous = self._context, len(attempt.messages), self._context.refusals.are_expected
+        try:
+            while not (yield from as_steps(attempt.future.wait_until, context.clock.deadline(CHECK_INTERVAL))):
+                if self._ends_wait(attempt, deadline, confirm_timeout):
+                    return []
+            receipts = attempt.future.wait(None)
+        except BaseException as error:
+            if attempt.state is LEFT:
+                raise
+            attempt.stop()
+            is_full = isinstance(error, ResourceAllocationError) and not isinstance(error, MessageTooLargeError)
+            if is_full and count > 1:
+                context.congestion.shrink(self._destination.route, count)
+                return []
+            # A caller with `keeps_waiting` retries by itself. A synchronous attempt either succeeds or raises the broker's reason.
+            waits_for_room = is_full and is_partial and self._session.keeps_waiting is None
+            if waits_for_room or (isinstance(error, SendRefusedAtCommitError) and not was_synchronous):
+                return []
+            raise
+        context.congestion.committed(self._destination.route, len(receipts))
+        return receipts
+
+    def _ends_wait(self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None) -> bool:
+        """Check a slow attempt. Return True if it was cancelled, and raise if the caller gives up on its only message."""
+        seconds, slot, congestion = time.monotonic() - attempt.progressed_at, attempt.slot, self._context.congestion
+        if attempt.state is COMMITTING:
+            if self._context.clock.remaining(deadline) == 0 and seconds >= (confirm_timeout or 0):
+                raise RequestTimeoutError(f"the broker did not answer in time: sending to {self._name}")
+            return False
+        gives_up = self._gives_up(deadline, attempt.progressed_at)
+        if not attempt.is_started:
+            return (gives_up or slot.is_detached) and attempt.stop()
+        if not (gives_up or (seconds >= BLOCKED_AFTER and slot.is_sending)):
+            return False
+        if not slot.is_detached:
+            congestion.blocked[attempt] = self._destination.route
+            attempt.detach(congestion.blocked.pop)
+        if len(attempt.messages) > 1 and attempt.stop():
+            congestion.shrink(self._destination.route, len(attempt.messages))
+            slot.cancel_send(closes=True)
+            return True
+        if gives_up and attempt.stop(LEFT):
+            raise self._full_error()
+        return False

@@ -1,0 +1,166 @@
+"""The Java calls that send messages to one destination on one JMS session."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import groupby
+from typing import Any
+
+import jpype
+
+from jmsclient.destination import Destination, display_name
+from jmsclient.errors import (
+    InvalidDestinationError,
+)
+from jmsclient.message import PlainContent
+from jmsclient.transport.contract import Receipt
+from jmsclient.transport.replies import TemporaryQueueGoneError, note_temporary
+from jmsclient_jvm.codec.destinations import is_temporary, java_name, to_java
+from jmsclient_jvm.codec.encoding import encode_message
+from jmsclient_jvm.codec.writer import MessageWriter, SentHeaders, time_to_live
+from jmsclient_jvm.errors import RoomAvailableError
+from jmsclient_jvm.slot import Slot
+
+MAX_MESSAGES_PER_CALL = 500
+MAX_CONFIRMED_PER_CALL = 16
+"""The limit if each send takes a round trip. A call must be short, because a long one counts as blocked."""
+MAX_BYTES_PER_CALL = 1 << 20
+SendCall = Callable[[], list[SentHeaders]]
+
+
+class JavaProducer:
+    """A JMS producer, which is recreated if it or its session was closed. Construct and use it on the slot's executor."""
+
+    def __init__(self, slot: Slot, destination: Destination) -> None:
+        self.slot = slot
+        self._context = slot.context
+        self._name = display_name(destination)
+        self._target = to_java(slot.context, slot.session, destination)
+        self._destination = destination
+        self._missing_addresses = slot.context.refusals.missing_addresses
+        self.java_name = java_name(self._target)
+        self._is_temporary = is_temporary(slot.context, destination, self._target)
+        self._may_override_headers = destination.jndi or bool(destination.properties)
+        """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
+        self._writer = MessageWriter(slot.context)
+        try:
+            with self.noticing_deletion():
+                self.ensure_open()
+        except Exception:
+            slot.close_producer(self)
+            raise
+
+    @contextmanager
+    def noticing_deletion(self) -> Iterator[None]:
+        """Raise TemporaryQueueGoneError if the provider refuses a temporary destination as invalid, and mark its other errors."""
+        try:
+            yield
+        except jpype.JException as exception:
+            if not self._is_temporary:
+                if self._context.naming is not None:
+                    self._forget_target(exception)
+                raise
+            error = self._context.diagnose(exception)
+            if isinstance(error, InvalidDestinationError):
+                raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone") from None
+            note_temporary(error)
+            raise error from None
+
+    @contextmanager
+    def rolling_back_on_error(self) -> Iterator[None]:
+        """Roll the session back if the block raises, and then act as `noticing_deletion`."""
+        try:
+            yield
+        except Exception:
+            self.slot.abort()
+            with self.noticing_deletion():
+                raise
+
+    def _forget_target(self, exception: Exception) -> None:
+        """Have the destination looked up again, because it may have moved. Raises DestinationPausedError while it is moving."""
+        self.slot.close_producer(self)
+        self._target = None
+        if isinstance(self._context.translate(exception), InvalidDestinationError):
+            with suppress(jpype.JException):
+                self._target = to_java(self._context, self.slot.session, self._destination)
+
+    def ensure_open(self) -> None:
+        """Prepare the producer for the next sends."""
+        context, slot, session = self._context, self.slot, self.slot.session
+        if self._destination.jndi and self._missing_addresses != context.refusals.missing_addresses:
+            # A commit does not tell its senders why it failed, so check whether this name is still bound.
+            slot.close_producer(self)
+            self._target, self._missing_addresses = None, context.refusals.missing_addresses
+        if self not in slot.producers:
+            if self._target is None:
+                self._target = to_java(context, session, self._destination)
+            self._producer = slot.producers[self] = slot.open_handle(partial(session.createProducer, self._target))
+            self._delay, self._is_synchronous = 0, False
+        expects_refusals = context.refusals.are_expected
+        if self._is_temporary and expects_refusals and context.profile.is_deleted(session, self._target):
+            raise TemporaryQueueGoneError(f"the temporary destination {self._name} has gone")
+        is_synchronous = self._is_temporary or expects_refusals
+        if is_synchronous != self._is_synchronous:
+            context.profile.set_synchronous(context.factory, self._producer, is_synchronous)
+            self._is_synchronous = is_synchronous
+
+    def calls(self, messages: Sequence[PlainContent]) -> Iterator[SendCall]:
+        """Yield the calls that send the messages: few for each run of ordinary messages, and one for every other message."""
+        limit = MAX_MESSAGES_PER_CALL if self._context.pipelines_sends else MAX_CONFIRMED_PER_CALL
+        for is_ordinary, group in groupby(messages, self._writer.can_send):
+            run = list(group)
+            while run and (self._delay or not is_ordinary):  # a single send also resets the producer's delay
+                yield self.prepare([run.pop(0)])
+            count = max(1, min(limit, MAX_BYTES_PER_CALL * len(run) // (1 + sum([content.size for content in run]))))
+            for start in range(0, len(run), count):
+                yield self.prepare(run[start : start + count])
+
+    def prepare(self, messages: Sequence[PlainContent]) -> SendCall:
+        """Encode one message, or several ordinary ones, and return the call that sends them."""
+        session, first = self.slot.session, messages[0]
+        if self._delay or not self._writer.can_send(first):
+            return partial(self._call, partial(self._send, first, encode_message(self._context, session, first)), 1)
+        return partial(self._call, self._writer.prepare(session, self._producer, messages), len(messages))
+
+    def _call(self, send: SendCall, count: int) -> list[SentHeaders]:
+        while True:
+            try:
+                return self.slot.send(send)
+            except jpype.JException as error:
+                if count > 1 or not isinstance(self._context.translate(error), RoomAvailableError):
+                    raise
+
+    def apply_headers(self, content: PlainContent, sent: SentHeaders) -> Receipt:
+        """Copy the headers that the provider has set into the sent message. Does not call Java."""
+        content.message_id = sent.message_id or content.message_id or ""
+        content.timestamp = sent.timestamp / 1000 or None
+        if content.expiration or self._may_override_headers:
+            content.expiration = sent.expiration / 1000 or None
+        if self._may_override_headers:
+            content.priority = sent.priority
+        if sent.delivery_time > sent.timestamp:
+            content.delivery_time = sent.delivery_time / 1000
+        return Receipt(content.message_id)
+
+    def _send(self, content: PlainContent, message: Any) -> list[SentHeaders]:
+        profile, now = self._context.profile, self._context.clock.wall()
+        delay = max(0, math.ceil((content.delivery_time - now) * 1000)) if content.delivery_time else 0
+        if delay or self._delay:
+            profile.set_delay(self._producer, message, delay)
+            self._delay = delay
+        profile.prepare_send(self._producer, message, content.properties())
+        self._producer.send(message, 2 if content.persistent else 1, content.priority, time_to_live(content, now))
+        return [self._read_back(content, message)]
+
+    def _read_back(self, content: PlainContent, message: Any) -> SentHeaders:
+        """Return the headers of a sent message. Those that cannot differ are not read from Java."""
+        expiration = message.getJMSExpiration() if content.expiration or self._may_override_headers else 0
+        priority = message.getJMSPriority() if self._may_override_headers else content.priority
+        delivery_time = 0
+        with suppress(AttributeError, jpype.JException):  # JMS 1.1 has no delivery time
+            delivery_time = message.getJMSDeliveryTime() if self._delay else 0
+        numbers = map(int, (message.getJMSTimestamp(), expiration, priority, delivery_time))
+        return SentHeaders(str(message.getJMSMessageID() or ""), *numbers)
