@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from jmsclient.cli.config_checks import adoption_warnings, read_ahead_hints, read_ahead_rows
+from jmsclient.cli.config_checks import adoption_warnings, check_start, read_ahead_hints, read_ahead_rows
 from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
@@ -37,6 +37,8 @@ from jmsclient.worker.worker import config_of
 def config(address: str | None, form: str, **flags: object) -> None:
     """Show the settings that `jmsclient run` would use with the same arguments, and their sources. Secrets are hidden.
 
+    With MODULE:WORKER, the command then fails if `jmsclient run` would refuse these settings before it connects.
+
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """
     settings = read_settings().overridden_by(flags_source(flags))
@@ -55,6 +57,8 @@ def config(address: str | None, form: str, **flags: object) -> None:
         echo(f"jmsclient: {warning}", err=True)
     for warning in (*(read_ahead_hints(settings, tables) if worker is None else adoption_warnings(worker)), *unknown_variables()):
         echo(f"jmsclient: {warning}", err=True)
+    if worker is not None:
+        check_start(worker)  # after the table, which shows where a refused value comes from
 
 
 def overridden_by_code(worker: Worker) -> list[str]:

@@ -1,20 +1,52 @@
-"""The findings of `jmsclient config` about settings that have no effect or can lose messages. Nothing is connected."""
+"""The findings of `jmsclient config` about settings that are invalid, have no effect or can lose messages. Nothing is connected."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
 
 from jmsclient.destination import ReadAheadAllowed, display_name
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, importing_extra
+from jmsclient.history import DocumentHistory, open_history
 from jmsclient.jms.read_ahead import decide, inhibited_by_history
 from jmsclient.options import AcknowledgeMode
 from jmsclient.settings import LayeredSettings
+from jmsclient.supervisor.plan import attach_urls
 from jmsclient.transport.registry import uses_java
 from jmsclient.trigger.subscription import adoption_risk
 from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables
-from jmsclient.worker.worker import config_of
+from jmsclient.worker.worker import config_of, new_run
+
+
+def check_start(worker: Worker) -> None:
+    """Raise the error with which `jmsclient run` would refuse the worker's settings."""
+    settings = config_of(worker).settings()
+    if settings["workers"] > 1:
+        attach_urls(worker)
+    if settings["http"] is not None:
+        with importing_extra("--http", "console"):
+            from jmsclient.web.server import parse_address
+            from jmsclient.web.tokens import tokens_from
+        parse_address(settings["http"])
+        tokens_from(settings)
+        tokens_from(settings, "metrics_tokens")
+    with TemporaryDirectory() as folder:
+        new_run(worker).check(partial(_open_without_creating, folder))
+
+
+def _open_without_creating(folder: str, url: str, **options: Any) -> DocumentHistory:
+    """Open a history. If that would create its SQLite file, create the file in `folder` instead."""
+    scheme, _, location = url.partition(":")
+    path = Path(location.removeprefix("//"))
+    if scheme.lower() == "sqlite" and path.name != ":memory:" and not os.path.exists(path) and os.path.isdir(path.parent):
+        url = f"sqlite:{Path(folder, path.name)}"
+    return open_history(url, **options)
 
 
 def read_ahead_rows(worker: Worker, tables: TriggerTables) -> Iterator[dict[str, object]]:

@@ -136,12 +136,18 @@ class _IdleTimeoutProtocol(H11Protocol):
             self.loop.call_later(IDLE_TIMEOUT, self._close_if_idle, cycle)
 
 
-def _listen(bind_address: str) -> socket.socket:
+def parse_address(bind_address: str) -> re.Match[str]:
+    """Split the value of `--http`. Raises ConfigurationError."""
     match = _ADDRESS.fullmatch(bind_address)
     if match is None or int(match["port"]) > 65535:
         raise ConfigurationError(
             f"--http {bind_address!r}: expected HOST:PORT, such as 0.0.0.0:8161, or a port to bind on 127.0.0.1"
         )
+    return match
+
+
+def _listen(bind_address: str) -> socket.socket:
+    match = parse_address(bind_address)
     host = match["v6"] or match["host"] or "127.0.0.1"
     listener: socket.socket | None = None
     try:

@@ -37,6 +37,7 @@ from jmsclient.system.exit_hooks import at_exit
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.pool import ConnectionPool
+from jmsclient.transport.registry import find_backend
 from jmsclient.transport.url_objects import url_text
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
@@ -123,6 +124,7 @@ class WorkerRun:
         self._liveness = LivenessProbe(self, self._clock)
         self._loops = WorkerLoops(name, self.triggers)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
+        self._history_opener: Callable[..., DocumentHistory] = open_history
         self._urls: FailoverUrls | None = None
         self._connector: Connector | None = None
         self._resources: SendResources | None = None
@@ -212,6 +214,9 @@ class WorkerRun:
 
     def _open(self, settings: LayeredSettings) -> None:
         config = self._config
+        if not config.initial_states:  # skip the warnings in a child of `--workers`, which has only some of the triggers
+            for warning in (*TriggerTables().unmatched(config.definitions.values()), *competing_triggers(config.declared())):
+                logger_of("worker").warning("%s", warning)
         declarations = self._declarations()
         self.transport = self._connect()
         self._resources = SendResources(self.transport, self._clock)
@@ -227,11 +232,7 @@ class WorkerRun:
             self._check_history(
                 history, strict=any(declared.options.strict for declared in declarations if declared.history is history)
             )
-        durable_outboxes = (
-            declared.outbox and declared.history is not None and declared.history.durable for declared in declarations
-        )
-        if not settings["url"] and (config.outbox is not None or any(durable_outboxes)):
-            raise ConfigurationError(NO_BROKER)
+        self._check_outbox_broker(declarations)
         self._check_namespaces(declarations)
         if config.outbox is not None:  # read only now, because the lifespan may have set the outbox
             self._start_relay(config.outbox.history, APPLICATION)
@@ -250,6 +251,23 @@ class WorkerRun:
             self._heartbeat = Heartbeat(self, config.options.heartbeat_interval, config.on_request)
             self._decision_watches = watch_decisions(list(self.triggers.values()))
 
+    def check(self, opener: Callable[..., DocumentHistory]) -> None:
+        """Raise the errors of `start` that need no connection, instead of starting. `opener` replaces `open_history`."""
+        self._history_opener = opener
+        try:
+            self._check_outbox_broker(self._declarations())
+        finally:
+            for history in self._histories.values():
+                history.close()
+        if self._config.settings()["url"]:
+            for endpoint in self._config.broker_urls(self._config.client_id).endpoints:
+                find_backend(endpoint.scheme)
+
+    def _check_outbox_broker(self, declarations: Sequence[Declaration]) -> None:
+        has_outbox = self._config.outbox is not None or any(declared.outbox and declared.durable for declared in declarations)
+        if has_outbox and not self._config.settings()["url"]:
+            raise ConfigurationError(NO_BROKER)
+
     def _check_namespaces(self, declarations: Sequence[Declaration]) -> None:
         config = self._config
         if config.isolated:  # a test's histories are substitutes
@@ -265,16 +283,10 @@ class WorkerRun:
 
     def _declarations(self) -> list[Declaration]:
         definitions, tables, declarations = self._config.definitions, TriggerTables(), []
-        if not self._config.initial_states:  # skip the warning in a child of `--workers`, which has only some of the triggers
-            for warning in tables.unmatched(definitions.values()):
-                logger_of("worker").warning("%s", warning)
         for name, definition in definitions.items():
             with tables.citing_origins(definition):
                 declarations.append(self._declaration(name, tables))
         check_unique_subscriptions(declarations)
-        if not self._config.initial_states:
-            for warning in competing_triggers(self._config.declared()):
-                logger_of("worker").warning("%s", warning)
         return declarations
 
     def _declaration(self, name: str, tables: TriggerTables) -> Declaration:
@@ -305,7 +317,7 @@ class WorkerRun:
         key = (history, 0.0 if history.startswith("memory:") else operation_timeout)
         if key not in self._histories:
             namespace = None if self._name == "default" else self._name  # a worker without a name has not chosen one
-            self._histories[key] = open_history(history, namespace=namespace, operation_timeout=operation_timeout)
+            self._histories[key] = self._history_opener(history, namespace=namespace, operation_timeout=operation_timeout)
         return self._histories[key]
 
     def _connect(self) -> Transport:

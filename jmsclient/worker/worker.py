@@ -461,6 +461,11 @@ def current_run(worker: Worker) -> WorkerRun:
     return worker._run
 
 
+def new_run(worker: Worker) -> WorkerRun:
+    """Return a run that is not started. Raises ConfigurationError if the worker has nothing to do."""
+    return worker._new_run(None)
+
+
 def run_until_stopped(worker: Worker, on_stoppable: Callable[[], object]) -> StopReport:
     """Run the worker as `Worker.run` does, and call `on_stoppable` once `request_stop` can take effect.
 

@@ -62,7 +62,8 @@ def test_config_command_keeps_application_history_schema(unpack):
     before = history_schema()
     Path("shop.py").write_text(
         "from jmsclient import Worker\nfrom jmsclient.history import open_history\n"
-        f"worker = Worker('embedded:', history=open_history({HISTORY!r}))"
+        f"worker = Worker('embedded:', history=open_history({HISTORY!r}))\n"
+        f"@worker.trigger('orders', history={HISTORY!r})\ndef book(order: str): ..."
     )
     result = run_python("-m", "jmsclient", "config", "shop:worker")
     assert result.returncode == 0, result.stderr
