@@ -121,6 +121,7 @@ class Lane:
             sent_settled=plan.takes_all,
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
+        intake.dead_letters_expired = True
         spec = replace(spec, takes_all=plan.takes_all, read_ahead=plan.read_ahead.used, pool_role=plan.pool_role, resume=resume)
         window, consumers = None, plan.consumers
         if (sessions := plan.sessions) is not None:

@@ -86,6 +86,7 @@ class LanePool:
             self._lanes = {**self._lanes, number: lane}
             lane.start()
             if self._is_elastic:
+                self._record_load()  # the broker may need all consumers before it dispatches
                 break
 
     def set_suspended(self, is_suspended: bool, request: Callable[[Pipeline], None]) -> None:
@@ -96,6 +97,8 @@ class LanePool:
         with self._lock:
             self._is_suspended = is_suspended
             self._request_all(request)
+            if not is_suspended:
+                self._request_all(lambda pipeline: pipeline.post(self._record_load))
 
     def _request_all(self, request: Callable[[Pipeline], None]) -> None:
         for lane in self.lanes:
@@ -108,8 +111,8 @@ class LanePool:
         self._wakeup.wake()
 
     def _record_load(self) -> None:
-        """Update the peak load, and open another lane if one is needed. Called by the pipeline of a lane that has a message."""
-        if not self._is_elastic or self._peak == len(self._lane_numbers):
+        """Update the peak load, and open another lane if one is needed."""
+        if not self._is_elastic or self._peak == len(self._lanes) == len(self._lane_numbers):
             return
         occupied = self._count_occupied()
         with self._lock:

@@ -10,7 +10,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 REASON_PATTERN = re.compile(
     r"""(?:InDoubt|AskResolver)\("(\w+)"                # a verdict, or a resolver call that may end in parking
-      | \b_?in_doubt\(item,\s"(\w+)"                     # set by a policy
+      | \b(?:store)?_?in_doubt\(item,\s"(\w+)"           # set by a policy
       | \bpark\(item,\s"(\w+)"
       | report_failure\("(resolver_\w+)"
     """,

@@ -9,8 +9,10 @@ import pytest
 from jmsclient import JmsClientError, Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.testing.scripted.session import ScriptedSession
 from jmsclient.trigger import lane, lane_pool, running
+from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -82,6 +84,21 @@ def test_only_one_lane_waits_long_for_an_unresponsive_broker(monkeypatch, halt):
         shop.proceed.set()
     assert len(waits) == CONCURRENCY
     assert max(waits[1:]) <= 0.01
+
+
+@pytest.mark.parametrize("state", ["enabled", "suspended"])
+def test_all_lanes_open_without_a_message_if_the_broker_needs_their_consumers(monkeypatch, state):
+    changes = []
+    monkeypatch.setattr(ScriptedReceiver, "keeps_groups", True)
+    monkeypatch.setattr(ScriptedReceiver, "set_suspended", lambda _, is_suspended: changes.append(is_suspended))
+    with ScriptedBackend(JMS) as backend:
+        shop = Shop(backend)
+        config_of(shop.worker).initial_states = {Q: state}
+        with shop.worker:
+            if state == "suspended":
+                shop.trigger.resume()
+            wait_until(lambda: shop.lanes == CONCURRENCY)
+    assert changes == ([True, False] if state == "suspended" else [])
 
 
 def test_one_idle_lane_stays_open_in_addition_to_the_busy_lanes(shop):

@@ -20,6 +20,7 @@ from jmsclient.history.entries import KNOWN, Command, Reply
 from jmsclient.message import Content, Message
 from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.message.limits import MessageLimitError
+from jmsclient.prefetch.buffer import EXPIRED
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.keys import may_compute_key
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId, ElementId, ElementKey
@@ -98,9 +99,9 @@ class ClaimBatcher:
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
             message = build_message(content, delivery_count, _refuse_acknowledge, arrival, keeps_origin)
-            if content.is_incomplete:
-                item = WorkItem(arrival, message, None, None, new_token())
-                self._policy_runner.begin(item, self._duplicate_policy.failure_policy.incomplete(item))
+            if content.is_incomplete or arrival.expires_at is EXPIRED:
+                item, policy = WorkItem(arrival, message, None, None, new_token()), self._duplicate_policy.failure_policy
+                self._policy_runner.begin(item, policy.incomplete(item) if content.is_incomplete else policy.expired(item))
                 continue
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue

@@ -92,6 +92,11 @@ class Suspension:
             self._demand.drain()
         else:
             self.release_buffer()
+        self._update_receiver()
+
+    def _update_receiver(self) -> None:
+        """Let a cluster route messages elsewhere, except in a history outage, which affects every worker and ends by itself."""
+        self._intake.set_suspended(APPLICATION in self or RETRY_FAILURE in self)
 
     def retries_exhausted(self, reason: str) -> None:
         """Suspend this lane because retries are exhausted, or `suspend_after` is reached."""
@@ -154,6 +159,7 @@ class Suspension:
                 reason=reason,
                 actor=actor,
             )
+        self._update_receiver()
         if not self._reasons:
             self._demand.resume(Pause.SUSPENSION)
 

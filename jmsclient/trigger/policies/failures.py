@@ -126,6 +126,12 @@ class FailurePolicy:
         self._emit("incomplete", item, logging.ERROR, f"is incomplete and is dead-lettered: {error}", error=error)
         return (yield from self._disposal.dead_letter(item, "incomplete", error))
 
+    def expired(self, item: WorkItem) -> PolicySteps:
+        """Dead-letter a message that has expired in the buffer, and that the broker cannot take back."""
+        text = "has expired and is dead-lettered, because returning it would also return other messages"
+        self._emit("expired", item, logging.WARNING, text, destination=self._declaration.destination.address)
+        return (yield from self._disposal.dead_letter(item, "expired"))
+
     def key_not_computed(self, item: WorkItem) -> PolicySteps:
         """Dead-letter a message that is so far past `max_deliveries` that computing its keys may be crashing the worker.
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from itertools import islice, pairwise, takewhile
 from types import MappingProxyType
+from typing import NamedTuple
 
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
@@ -37,6 +38,14 @@ class OutgoingMessage:
     confirmed: bool = False
     row: OutboxRow | None = None
     """The outbox row that stores the message, if the trigger has `outbox=True`."""
+
+
+class Repeat(NamedTuple):
+    """The terms on which unconfirmed messages, up to `last`, are sent again: to the same duplicate cache, and until a deadline."""
+
+    cache: str
+    until: float
+    last: OutgoingMessage
 
 
 class PublicationPart:
@@ -84,6 +93,7 @@ class Publication:
     """The completion callback, set only while the publication is in the send queue."""
     repeatable = False
     """Whether the trigger tolerates duplicates, so that a message in doubt is sent again."""
+    repeat: Repeat | None = None
     confirmed = 0
     """The number of confirmed messages."""
     maybe_sent = False
@@ -162,6 +172,8 @@ class Publication:
         if count := len(self.attempted) - len(unconfirmed):
             self.confirmed += count
             self.refused_at = None
+            if self.repeat is not None and self.repeat.last.confirmed:
+                self.repeat = None
         if unconfirmed:
             part.messages.extendleft(reversed(unconfirmed))
             self.window = count + 1
