@@ -25,6 +25,7 @@ from jmsclient.errors import (
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.client_log import hide_in_log
+from jmsclient_jvm.congestion import Congestion
 from jmsclient_jvm.errors import (
     AddressMissingError,
     PublishingPausedError,
@@ -39,7 +40,6 @@ from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.refusals import SendRefusals
 from jmsclient_jvm.runtime import attach_thread, detach_thread
-from jmsclient_jvm.congestion import Congestion
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.settings import parse_settings
 from jmsclient_jvm.tls.warnings import is_first_warning, plain_hosts, warn_of_clear_text
@@ -110,6 +110,7 @@ class JvmContext:
         if endpoint.client_id is not None:
             self._set_client_id(endpoint.client_id)
         self._start(self.connection)
+        self.duplicate_cache = self.profile.duplicate_cache(self.connection)
         self.has_transactions = settings.transactions and self._supports_transactions()
         self.receive_mode = TRANSACTED if self.has_transactions else CLIENT
         if not self.has_transactions:

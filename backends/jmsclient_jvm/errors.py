@@ -22,6 +22,10 @@ class AddressMissingError(errors.InvalidDestinationError):
     """Artemis, or a broker that is derived from it, refused a send because the address was deleted."""
 
 
+class DuplicateIdError(errors.TransactionRolledBackError):
+    """Artemis rolled a transaction back, because it already knows the `_AMQ_DUPL_ID` of one of its messages."""
+
+
 class HandleLimitError(errors.ResourceAllocationError):
     """A session may open no further producer or consumer."""
 
@@ -108,6 +112,8 @@ def refused_address(error: errors.JmsClientError) -> str | None:
 
 def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
     """Return the error for an exception whose class has a standard meaning."""
+    if type(causes(exception)[-1]).__name__.endswith("ActiveMQDuplicateIdException"):
+        return DuplicateIdError("the broker already has a message with the same _AMQ_DUPL_ID")  # its own text shows the message
     for base in type(exception).__mro__:
         if known := _ERRORS_BY_JAVA_CLASS.get(base.__name__.rpartition(".")[2]):
             kind, advice = known

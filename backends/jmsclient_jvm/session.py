@@ -47,6 +47,7 @@ class JvmSession(TransportSession):
         self, context: JvmContext, sessions: set[JvmSession], temporaries: TemporaryDestinations, *, transacted: bool
     ) -> None:
         self._context = context
+        self.duplicate_cache = context.duplicate_cache
         self._sessions = sessions
         self._temporaries = temporaries
         self._slot = self._create_slot()

@@ -81,7 +81,7 @@ class BatchSender:
                 if session.connection.capabilities.assigns_message_ids:
                     for content in contents:
                         keep_identity(content)
-                session.wait_while(lambda *_: self._clock.monotonic() < deadline + MAX_OVERRUN)
+                session.inner.keeps_waiting = lambda *_: self._clock.monotonic() < deadline + MAX_OVERRUN
                 sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
             confirmed_ids = set(error.confirmed) if isinstance(error, SendError) else ()

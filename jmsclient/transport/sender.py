@@ -6,11 +6,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
 from jmsclient.destination import Destination
-from jmsclient.errors import UnsupportedFeatureError
+from jmsclient.errors import JmsClientError, UnsupportedFeatureError
 from jmsclient.message import PlainContent
 
 KeepsWaiting = Callable[[Destination, float], bool]
 """Returns whether to keep waiting for a send to this destination that has made no progress for this many seconds."""
+
+
+class UnsafeRepeatError(JmsClientError):
+    """An unconfirmed send was not repeated, because the connected broker may not recognise it as a duplicate."""
 
 
 class Receipt:

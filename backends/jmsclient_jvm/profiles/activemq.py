@@ -213,6 +213,15 @@ class ArtemisProfile(_ActiveMqProfile):
     def pipelines_sends(self, factory: Any) -> bool:
         return True
 
+    def duplicate_cache(self, connection: Any) -> str | None:
+        """Return the id of the connected node, which a backup shares with its primary."""
+        with suppress(jpype.JException, AttributeError, TypeError):  # the client is older or wrapped
+            factory = connection.getClass().getMethod("getSessionFactory").invoke(connection)
+            nodes = list(factory.getServerLocator().getTopology().getMembers())
+            ids = [node.getNodeId() for node in nodes if len(nodes) == 1 or node.isMember(factory.getConnection())]
+            return str(ids[0]) if len(ids) == 1 else None
+        return None
+
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None
 

@@ -255,6 +255,10 @@ class Profile:
         """Return an ObjectMessage with this body, or None if the client can build one only from a deserialized object."""
         return None
 
+    def duplicate_cache(self, connection: Any) -> str | None:
+        """Return the value for `TransportSession.duplicate_cache`."""
+        return None
+
     def pipelines_sends(self, factory: Any) -> bool:
         """Return whether the sends of a transaction share one round trip."""
         return False

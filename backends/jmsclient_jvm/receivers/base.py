@@ -40,10 +40,10 @@ from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
 from jmsclient_jvm.receivers.ties import (
     NEGLECT_TIMEOUT,
     STANDBY_INTERVAL,
-    SourceAccess,
     ConsumerRefusedError,
     ConsumerTies,
     HasConsumer,
+    SourceAccess,
 )
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot, Slot
 

@@ -29,7 +29,7 @@ from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING
 from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
 from jmsclient_jvm.receivers.slot_pool import IDLE_TIMEOUT, SlotPool
-from jmsclient_jvm.receivers.ties import SourceAccess, HasConsumer
+from jmsclient_jvm.receivers.ties import HasConsumer, SourceAccess
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 INITIAL_SINGLE_RECEIVES = 16

@@ -41,6 +41,7 @@ class SendAttempt:
         self.slot = slot
         self.messages = messages
         self.state = WANTED
+        self.receipts: list[Receipt] = []
         self.is_started = False
         self.progressed_at = time.monotonic()
         self._producer_on = producer_on
@@ -100,6 +101,7 @@ class SendAttempt:
                 receipts = list(map(self._producer.apply_headers, self.messages, self._sent))
             elif self._awaits_commit:
                 return []
+        self.receipts = receipts
         with self._producer.rolling_back_on_error():
             (self.slot.commit if receipts else self.slot.abort)()
         return receipts

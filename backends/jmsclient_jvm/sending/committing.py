@@ -12,9 +12,11 @@ from collections.abc import Sequence
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError
+from jmsclient.events import emit
 from jmsclient.message import PlainContent
+from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.transport.contract import Receipt
-from jmsclient_jvm.errors import SendRefusedAtCommitError
+from jmsclient_jvm.errors import DuplicateIdError, SendRefusedAtCommitError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
 from jmsclient_jvm.sending.base import CHECK_INTERVAL, JvmSender
 from jmsclient_jvm.sending.producer import JavaProducer
@@ -27,6 +29,9 @@ RETRY_INTERVAL = 0.05
 
 class CommittingSender(JvmSender):
     """Sends in transactions of its own."""
+
+    _singles = 0
+    """The number of further messages to commit alone, because the broker has rejected their batch for a duplicate."""
 
     @waits
     def send(
@@ -65,7 +70,9 @@ class CommittingSender(JvmSender):
                 return resumed
             if any(attempt.state in (LEFT, CANCELLED) and not attempt.future.done for attempt in blocked):
                 return None
-        return SendAttempt(self._session.slot, self._producer_on, messages[: congestion.part_size(route)])
+        part = messages[: 1 if self._singles else congestion.part_size(route)]
+        self._singles = max(0, self._singles - 1)
+        return SendAttempt(self._session.slot, self._producer_on, _before_repeated_id(part) if len(part) > 1 else part)
 
     def _producer_on(self, slot: Slot) -> JavaProducer:
         if (producer := self._producer).slot is not slot:
@@ -82,6 +89,12 @@ class CommittingSender(JvmSender):
                 if self._ends_wait(attempt, deadline, confirm_timeout):
                     return []
             receipts = attempt.future.wait(None)
+        except DuplicateIdError as error:
+            if count > 1 or not attempt.receipts:  # the rejection does not say which message is known
+                self._singles = count
+                return []
+            emit("connection", "send_deduplicated", f"{self._name}: {error}", destination=self._destination.address)
+            return attempt.receipts
         except BaseException as error:
             if attempt.state is LEFT:
                 raise
@@ -120,3 +133,14 @@ class CommittingSender(JvmSender):
         if gives_up and attempt.stop(LEFT):
             raise self._full_error()
         return False
+
+
+def _before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainContent]:
+    """End a transaction before the second message with one `_AMQ_DUPL_ID`, because Artemis learns an id only at the commit."""
+    ids = set()
+    for count, content in enumerate(messages):
+        if (duplicate_id := content.properties().get(DUPLICATE_ID)) is not None:
+            if duplicate_id in ids:
+                return messages[:count]
+            ids.add(duplicate_id)
+    return messages

@@ -30,7 +30,6 @@ from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.pool import CLOSE_TIMEOUT, ConnectionPool
-from jmsclient.transport.sender import KeepsWaiting
 
 SEND_TIMEOUT = 30.0
 IDLE_TIMEOUT = 10.0
@@ -54,13 +53,13 @@ class PooledSession:
         *,
         transacted: bool,
     ) -> None:
-        self._session = connection.open_session(transacted=transacted, deadline=deadline)
+        self.inner = connection.open_session(transacted=transacted, deadline=deadline)
         self._uncommitted = False
         self._clock = clock
         self._on_return = on_return
         self.connection = connection
         self.transacted = transacted
-        self.senders = SenderCache(self._session, clock, SEND_TIMEOUT)
+        self.senders = SenderCache(self.inner, clock, SEND_TIMEOUT)
         self.user: object = None
         """The publisher or relay that has this session, or had it last."""
         self.may_be_blocked = False
@@ -71,16 +70,8 @@ class PooledSession:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._session.keeps_waiting = None
+        self.inner.keeps_waiting = self.inner.required_cache = None
         self._on_return(self, error is not None and not is_permanent(error))
-
-    @property
-    def is_at_limit(self) -> bool:
-        return self._session.is_at_limit
-
-    def wait_while(self, keeps_waiting: KeepsWaiting | None) -> None:
-        """Set `TransportSession.keeps_waiting` until the session returns to the pool."""
-        self._session.keeps_waiting = keeps_waiting
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
         """Send the messages and commit them on this transacted session.
@@ -100,7 +91,7 @@ class PooledSession:
             raise
         self._uncommitted = False
         try:
-            self._session.commit(self._clock.deadline(SEND_TIMEOUT))
+            self.inner.commit(self._clock.deadline(SEND_TIMEOUT))
         except (TransactionRolledBackError, ConnectionLostError) as error:
             raise SendError(f"{display_name(destination)}: {error}", unsent=ids) from error
         except JmsClientError as error:
@@ -108,13 +99,13 @@ class PooledSession:
 
     def _roll_back(self) -> None:
         if self._uncommitted:
-            self._session.rollback(redelivery_delay=0.0, deadline=self._clock.deadline(SEND_TIMEOUT))
+            self.inner.rollback(redelivery_delay=0.0, deadline=self._clock.deadline(SEND_TIMEOUT))
             self._uncommitted = False
 
     def close(self, deadline: float | None) -> None:
         """Close the session and its senders. Errors are ignored, because every send reports its own result."""
         with suppress(JmsClientError):
-            self._session.close(deadline)
+            self.inner.close(deadline)
 
 
 @dataclass(eq=False, slots=True)

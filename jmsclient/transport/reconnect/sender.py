@@ -16,6 +16,7 @@ from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, SendError, TransactionRolledBackError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Begun, Receipt, Sender, TransportSession
+from jmsclient.transport.sender import UnsafeRepeatError
 
 if TYPE_CHECKING:
     from jmsclient.transport.reconnect.session import ReconnectingSession
@@ -94,6 +95,9 @@ class ReconnectingSender(Sender):
             if batch is None and (opened is None or opened[0] is not session.inner):
                 opened = yield from self._reopen(messages, room_deadline)
             assert opened is not None
+            session.duplicate_cache = opened[0].duplicate_cache
+            if session.required_cache not in (None, session.duplicate_cache):
+                raise UnsafeRepeatError("the confirmation was lost, and the worker may now be connected to another node")
             inner, batch = None if batch is None else batch.inner, None
             transaction_was_empty, session.has_work = not session.has_work, True
             opened[0].keeps_waiting, standstill = session.keeps_waiting, None

@@ -27,9 +27,15 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Sender
 from jmsclient.transport.replies import concerns_temporary, dropping_late_replies, reply_destination
-from jmsclient.transport.sender import KeepsWaiting
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_RETRY_DELAY, MAX_RETRY_DELAY, SendMode, SendQueue
+from jmsclient.trigger.execution.send_queue import (
+    ATTEMPT_TIMEOUT,
+    FIRST_RETRY_DELAY,
+    MAX_RETRY_DELAY,
+    SendMode,
+    SendQueue,
+    SendTerms,
+)
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
@@ -217,10 +223,10 @@ class Publisher:
         except NotAQueueError:
             # The destination is a topic. Publish the dead letter for its subscribers, although a topic cannot store it.
             with suppress(JmsClientError):
-                self._send(destination, [content], deadline)
+                self._send(destination, [content], deadline, SendTerms())
             raise
         content.destination = destination.address
-        self._send(destination, [content], deadline)
+        self._send(destination, [content], deadline, SendTerms())
 
     def close(self) -> None:
         """Close the send queue, and end the sends in progress. Idempotent."""
@@ -255,30 +261,21 @@ class Publisher:
         return refused
 
     def _send_for_handlers(
-        self,
-        destination: Destination,
-        contents: Sequence[PlainContent],
-        deadline: float | None,
-        atomic: bool,
-        keeps_waiting: KeepsWaiting,
+        self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, terms: SendTerms
     ) -> None:
         with dropping_late_replies(destination):
-            self._send(destination, contents, deadline, atomic, keeps_waiting)
+            self._send(destination, contents, deadline, terms)
 
-    def _send(
-        self,
-        destination: Destination,
-        contents: Sequence[PlainContent],
-        deadline: float | None,
-        atomic: bool = False,
-        keeps_waiting: KeepsWaiting | None = None,
-    ) -> None:
+    def _send(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, terms: SendTerms) -> None:
         self._transport.any_connected(deadline)  # the transport reports an outage, so it does not count as a stalled destination
-        sessions = self._resources.sessions
+        sessions, atomic = self._resources.sessions, terms.atomic
         with self.watch.attempt(destination.address), sessions.borrow(self, destination, deadline, transacted=atomic) as session:
-            session.wait_while(keeps_waiting)
-            (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
-            self.queue.adapt_overlap(is_at_limit=session.is_at_limit)
+            session.inner.keeps_waiting, session.inner.required_cache = terms.keeps_waiting, terms.required_cache
+            try:
+                (session.send_atomically if atomic else session.senders.send)(destination, contents, deadline)
+            finally:
+                terms.duplicate_cache = session.inner.duplicate_cache
+            self.queue.adapt_overlap(is_at_limit=session.inner.is_at_limit)
 
 
 def _unsendable(sender: Sender, part: PublicationPart) -> dict[str, JmsClientError]:

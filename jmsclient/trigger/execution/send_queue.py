@@ -23,10 +23,11 @@ from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_per
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
+from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary
-from jmsclient.transport.sender import KeepsWaiting
-from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
+from jmsclient.transport.sender import KeepsWaiting, UnsafeRepeatError
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, Repeat, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
 """The maximum number of a trigger's concurrent sends, each on its own session, unless its batches overlap. One thread is reserved
@@ -37,6 +38,8 @@ BLOCKED_TIMEOUT = 2.0
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one send attempt waits for credit or a connection before it frees its thread for other destinations."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.02, 1.0
+REPEAT_TIMEOUT = 60.0
+"""Seconds for which an unconfirmed message with a duplicate id is sent again. The broker's cache of ids is finite."""
 REFUSAL_TIMEOUT = 60.0
 """Seconds for which a message is retried if the broker's refusal does not indicate whether it is temporary."""
 
@@ -59,11 +62,19 @@ class SendMode(Enum):
 
 CheckLimits = Callable[[Publication], dict[str, JmsClientError]]
 """A function that checks a call's messages against their destinations' known limits, and returns the refusals by token."""
-SendBatch = Callable[[Destination, list[PlainContent], float | None, bool, KeepsWaiting], None]
-"""A function that sends one batch to a destination and waits for the confirmation.
+SendBatch = Callable[[Destination, list[PlainContent], float | None, "SendTerms"], None]
+"""A function that sends one batch to a destination and waits for the confirmation. The deadline is that for send capacity."""
 
-Its last arguments are the deadline for send capacity, whether to use a transaction, and `TransportSession.keeps_waiting`.
-"""
+
+@dataclass(slots=True)
+class SendTerms:
+    """How one batch is sent. `atomic` is whether to use a transaction, and the other fields are those of `TransportSession`."""
+
+    atomic: bool = False
+    keeps_waiting: KeepsWaiting | None = None
+    required_cache: str | None = None
+    duplicate_cache: str | None = None
+    """The send sets this field."""
 
 
 @dataclass(slots=True)
@@ -215,13 +226,17 @@ class SendQueue:
         def keeps_waiting(_: Destination, seconds: float) -> bool:
             return seconds < BLOCKED_TIMEOUT and not any(publication.withdrawn for publication in backlog.sending)
 
+        repeat = backlog.sending[0].repeat
+        terms = SendTerms(atomic, keeps_waiting, repeat.cache if repeat else None)
         try:
-            self._send(backlog.destination, contents, deadline, atomic, keeps_waiting)
+            if repeat and self._clock.monotonic() > repeat.until:
+                raise UnsafeRepeatError("the confirmation was lost, and the broker may have forgotten the message's id by now")
+            self._send(backlog.destination, contents, deadline, terms)
         except BaseException as failure:  # noqa: BLE001  # the error is passed on to the publications of this attempt
             error = failure
         with self._lock:
             batch = backlog.sending
-            is_blocked = self._record_result(backlog, error)
+            is_blocked = self._record_result(backlog, error, terms.duplicate_cache)
             warn = is_blocked and not any(other.warned for other in self._backlogs_of(backlog.destination))
             backlog.warned |= is_blocked
             has_gap = error is not None and mode is SendMode.ADAPTIVE and any(publication.has_gap for publication in batch)
@@ -255,7 +270,8 @@ class SendQueue:
 
         Return whether their limits have to be checked first.
         """
-        count = 1 if backlog.waiting[0].one_at_a_time else len(backlog.waiting)
+        has_repeat = any(publication.repeat for publication in backlog.waiting)
+        count = 1 if has_repeat or backlog.waiting[0].one_at_a_time else len(backlog.waiting)
         backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
         needs_check = False
         for publication in backlog.sending:
@@ -328,7 +344,7 @@ class SendQueue:
         backlog.waiting += later
         self._drop_if_empty(backlog)
 
-    def _record_result(self, backlog: SendBacklog, error: BaseException | None) -> bool:
+    def _record_result(self, backlog: SendBacklog, error: BaseException | None, cache: str | None) -> bool:
         """Apply the result of a send attempt. Return whether a temporary error forces a retry to this destination."""
         batch, backlog.sending = backlog.sending, []
         confirmed, in_doubt = (set(error.confirmed), set(error.in_doubt)) if isinstance(error, SendError) else (set(), set())
@@ -340,9 +356,11 @@ class SendQueue:
             if error is None or not unconfirmed:
                 self._enqueue(publication)
                 continue
-            is_in_doubt = any(message.content.message_id in in_doubt for message in unconfirmed)
+            doubtful = [message for message in unconfirmed if message.content.message_id in in_doubt]
+            if doubtful and not publication.repeatable:
+                publication.repeat = self._plan_repeat(publication, doubtful, cache)
             shared = len(batch) > 1 or publication.attempted[0].token != publication.attempted[-1].token
-            if not self._retry_or_finish(publication, error, in_doubt=is_in_doubt, shared=shared):
+            if not self._retry_or_finish(publication, error, in_doubt=bool(doubtful), shared=shared):
                 continue
             if publication.parts[0].destination.route == backlog.destination.route:
                 to_retry.append(publication)
@@ -356,13 +374,20 @@ class SendQueue:
         self._drop_if_empty(backlog)
         return is_blocked
 
+    def _plan_repeat(self, publication: Publication, doubtful: list[OutgoingMessage], cache: str | None) -> Repeat | None:
+        """Return the terms of a repeat, if the broker would recognise each of these unconfirmed messages."""
+        if cache is None or any(message.content.properties().get(DUPLICATE_ID) is None for message in doubtful):
+            return None
+        repeat = publication.repeat or Repeat(cache, self._clock.monotonic() + REPEAT_TIMEOUT, doubtful[-1])
+        return repeat._replace(last=doubtful[-1]) if repeat.last in doubtful else repeat
+
     def _retry_or_finish(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
         """Handle a failed send attempt. Return True if the publication is to be retried. Otherwise end it with an error."""
         permanent = is_permanent(error)
         publication.maybe_sent |= in_doubt
         if not isinstance(error, JmsClientError):  # a bug in a backend, or a simulated crash
             _finish(publication, error)
-        elif in_doubt and not publication.repeatable:
+        elif (permanent or isinstance(error, UnsafeRepeatError)) if publication.repeat else in_doubt and not publication.repeatable:
             _give_up(publication, SendInDoubtError, error)
         elif publication.withdrawn:
             _give_up(publication, SendWithdrawnError, error)
@@ -410,7 +435,7 @@ def _refuse(publication: Publication, token: str, cause: JmsClientError) -> None
 
 
 def _give_up(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> None:
-    _finish(publication, _unconfirmed(publication, kind, cause))
+    _finish(publication, _unconfirmed(publication, SendInDoubtError if publication.repeat else kind, cause))
 
 
 def _unconfirmed(publication: Publication, kind: type[SendInDoubtError], cause: BaseException | None) -> SendInDoubtError:

@@ -56,7 +56,8 @@ class SendPolicy:
             if outcome is FinalAction.ACCEPT:
                 yield QueryHistory(Decide(**self._context.commands.key(item), decision=SEND_AGAIN, by="shutdown"))
             return outcome
-        self._emit(REASON, item, logging.ERROR, f"ran, but its send was not confirmed ({error})", error=error)
+        text = f"ran, but its send was not confirmed ({error}); with outbox=True, such a send is repeated without a decision"
+        self._emit(REASON, item, logging.ERROR, text, error=error)
         if withdrawn or policy == "redeliver":  # the claim stays, so the next delivery is In Doubt
             item.renew_at = None
             return Redeliver(RETRY)

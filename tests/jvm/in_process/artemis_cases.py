@@ -6,7 +6,10 @@ import uuid
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, ResourceAllocationError, Worker, WorkerOptions, connect
+from jmsclient import ConfigurationError, Delivery, Message, ResourceAllocationError, Worker, WorkerOptions, connect
+from jmsclient.trigger.execution import send_queue
+from jmsclient_jvm.profiles.activemq import ArtemisProfile
+from tests.acceptance import network
 from tests.support.waiting import TIMEOUT, wait_until
 
 URL = os.environ["JVM_URL"]
@@ -132,3 +135,64 @@ def test_commit_that_a_full_queue_refuses_delays_each_redelivery(name):
         assert connection.create_session().create_consumer(f"{name}.failed").receive(TIMEOUT).body == "tea"
     assert len(runs) == 5
     assert runs[4] - runs[3] >= 0.8
+
+
+def texts_on(connection, queue):
+    return [message.text for message in connection.create_session().create_browser(queue)]
+
+
+def invoice(text):
+    """Return a message that has a duplicate id, unless its text is in capitals."""
+    return Message(text, properties={"_AMQ_DUPL_ID": text} if text.islower() else {})
+
+
+def test_known_duplicate_id_drops_only_its_own_message(name):
+    with connect(URL) as connection:
+        producer = connection.create_session().create_producer(name)
+        producer.send(invoice("b"))
+        assert len(producer.send_many(map(invoice, "aXbccY"))) == 6
+        assert texts_on(connection, name) == list("baXcY")
+
+
+def run_with_lost_confirmation(monkeypatch, tmp_path, name, invoices, *, commits, **settings):
+    """Cut the connection at the first commit of a handler's sends. Return the invoices that arrived, and the parked count."""
+    worker, runs, cuts = Worker(URL, history=f"sqlite:{tmp_path}/history.db"), [], []
+
+    def commit_sends(_, session):
+        if not cuts:
+            if commits:
+                session.commit()
+            cuts.append(network.cut())
+        session.commit()
+
+    @worker.trigger(name, **settings)
+    def book(order: str, delivery: Delivery):
+        runs.append(order)
+        for text in order:
+            delivery.send(f"{name}.out", invoice(text))
+
+    with connect(URL) as connection:
+        connection.create_session().create_producer(name).send_many([invoices, "z"])
+    monkeypatch.setattr(ArtemisProfile, "commit_sends", commit_sends)
+    with worker:
+        wait_until(lambda: cuts)
+        with connect(URL) as connection:
+            wait_until(lambda: "z" in texts_on(connection, f"{name}.out"))
+            assert runs == [invoices, "z"]
+            return "".join(texts_on(connection, f"{name}.out")), worker.triggers[name].counters["parked"]
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize("outbox", [False, True])
+def test_unconfirmed_sends_with_duplicate_ids_arrive_once(monkeypatch, tmp_path, name, commits, outbox):
+    assert run_with_lost_confirmation(monkeypatch, tmp_path, name, "abc", commits=commits, outbox=outbox) == ("abcz", 0)
+
+
+@pytest.mark.parametrize("obstacle", ["no id", "another node", "too late"])
+def test_unconfirmed_send_is_parked_if_the_broker_may_not_recognise_it(monkeypatch, tmp_path, name, obstacle):
+    if obstacle == "another node":
+        monkeypatch.setattr(ArtemisProfile, "duplicate_cache", lambda *_: uuid.uuid4().hex)
+    elif obstacle == "too late":
+        monkeypatch.setattr(send_queue, "REPEAT_TIMEOUT", 0.0)
+    arrived, parked = run_with_lost_confirmation(monkeypatch, tmp_path, name, "aX" if obstacle == "no id" else "ab", commits=False)
+    assert (arrived, parked > 0) == ("z", True)
