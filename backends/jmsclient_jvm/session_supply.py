@@ -11,6 +11,7 @@ for a required session can also close the unused session of a sender.
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
 from collections import Counter
@@ -23,6 +24,7 @@ import jpype
 from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.errors import describe
 
 RETRY_INTERVAL = 10.0
 """The seconds to wait before requesting another extra session after the broker refused a session.
@@ -37,6 +39,7 @@ While a consumer is waiting, other consumers close the extra sessions that they 
 WAIT_TIMEOUT = 10.0
 """The seconds that a request for a required session waits for an extra session to close."""
 WAIT_INTERVAL = 0.1
+_TIMEOUT = re.compile(r"(?i)timed? ?out")
 
 Shrink = Callable[[], object]
 """A callback that makes a receiver close its unused extra sessions.
@@ -113,7 +116,7 @@ class SessionSupply:
                     # nothing to close.
                     was_freeing_capacity, is_freeing_capacity = is_freeing_capacity, self._free_capacity(keeps_reserve)
                     if not (was_freeing_capacity or is_freeing_capacity) or time.monotonic() > deadline:
-                        raise self._context.translate(error, ResourceAllocationError) from None
+                        raise self._translate_refusal(error) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()
         finally:
@@ -184,7 +187,7 @@ class SessionSupply:
             return True
         with self._lock:
             if self._reserve is None:
-                return time.monotonic() < self._retry_at
+                return time.monotonic() < self._retry_at and not _TIMEOUT.search(describe(error))
             try:
                 (self._reserve.commit if self._context.has_transactions else self._reserve.recover)()
             except jpype.JException:
@@ -207,8 +210,12 @@ class SessionSupply:
         # The handlers that hold the extra sessions may all be waiting for this sender.
         return (has_extras and keeps_reserve) or any(close() for close in self.senders.copy()) or has_extras
 
+    def _translate_refusal(self, error: Any) -> JmsClientError:
+        """Take an unknown error for a limit, unless the broker has not answered at all."""
+        return self._context.translate(error, ConnectionLostError if _TIMEOUT.search(describe(error)) else ResourceAllocationError)
+
     def _on_refusal(self, error: Any, is_needed: bool) -> None:
-        reason = self._context.translate(error, ResourceAllocationError)
+        reason = self._translate_refusal(error)
         if isinstance(reason, ConnectionLostError):
             raise reason from None
         self.has_met_limit = True

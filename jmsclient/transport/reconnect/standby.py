@@ -2,6 +2,8 @@
 
 The broker admits one connection per client id, and one consumer per unshared subscription. A process that is refused keeps trying,
 and takes over when the other process has stopped or died. To its session, the wait is an ordinary outage.
+
+In a network of brokers, another broker would create a second subscription. So the one that holds the subscription is tried first.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ class StandbyTransport(ReconnectingTransport):
         self._subscription = subscription
         self._refusal: Exception | None = None
         """The error with which the broker refused the client id. None once this transport has connected."""
+        self._holder: Endpoint | None = None
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:
         if self._sessions:
@@ -75,6 +78,18 @@ class StandbyTransport(ReconnectingTransport):
         with self.lock:
             session.receivers = (receiver,)
         return receiver
+
+    def _connect(self, endpoint: Endpoint, deadline: float | None, step_timeout: float | None = None) -> None:
+        super()._connect(endpoint, deadline, step_timeout)
+        self._holder = endpoint
+
+    def _in_order(self, endpoints: list[Endpoint]) -> list[Endpoint]:
+        return sorted(endpoints, key=lambda endpoint: endpoint is not self._holder)
+
+    def _ends_round(self, endpoint: Endpoint, failure: Exception) -> bool:
+        if is_in_use := isinstance(failure, _IN_USE_ERRORS):
+            self._holder = endpoint
+        return is_in_use
 
     def _record_failure(self, endpoint: Endpoint, failure: Exception) -> None:
         if isinstance(failure, _IN_USE_ERRORS):

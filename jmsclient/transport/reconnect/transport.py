@@ -129,8 +129,8 @@ class ReconnectingTransport(Transport):
         for untried_count in range(len(endpoints), 0, -1):
             try:
                 self._connect(endpoints[-untried_count], self._share_deadline(deadline, untried_count))
-            except JmsClientError:
-                if untried_count == 1:
+            except JmsClientError as error:
+                if self._ends_round(endpoints[-untried_count], error) or untried_count == 1:
                     raise
             else:
                 return
@@ -216,7 +216,7 @@ class ReconnectingTransport(Transport):
         for _ in range(self._policy.attempts):
             self._retry_wakeup.wait(self._backoff.next())
             round_started_at = self.clock.monotonic()
-            for endpoint in endpoints:
+            for endpoint in self._in_order(endpoints):
                 if self.final_error is not None:
                     return
                 attempts += 1
@@ -228,12 +228,21 @@ class ReconnectingTransport(Transport):
                     last_error = failure
                     if self.final_error is None:
                         self._record_failure(endpoint, failure)
+                    if self._ends_round(endpoint, failure):
+                        break
                 else:
                     self._log_when_stable()
                     return
             if step_timeout is not None and self.clock.monotonic() - round_started_at >= step_timeout / 2:
                 step_timeout *= 1.5
         self._give_up(last_error, attempts)
+
+    def _in_order(self, endpoints: list[Endpoint]) -> list[Endpoint]:
+        return endpoints
+
+    def _ends_round(self, endpoint: Endpoint, failure: Exception) -> bool:
+        """Return whether to wait for this broker instead of trying the next."""
+        return False
 
     def _record_failure(self, endpoint: Endpoint, failure: Exception) -> None:
         self._failures.record(str(endpoint), failure)

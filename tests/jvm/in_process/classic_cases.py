@@ -1,6 +1,8 @@
 """Refused sends and a Java program's settings, on an ActiveMQ Classic that runs in this process from the jars in BROKER_JARS."""
 
 import os
+import select
+import socket
 import uuid
 
 import jpype
@@ -17,6 +19,7 @@ from jmsclient import (
     Worker,
     connect,
 )
+from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.slot import Slot
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -215,3 +218,52 @@ def test_destination_options_reach_the_broker(broker, url, name):
 def test_prefetch_option_is_explained(url, name):
     with connect(url) as connection, pytest.raises(InvalidDestinationError, match="readAheadAllowed"):
         connection.create_session().create_consumer(f"{name}?vendor.consumer.prefetchSize=10")
+
+
+@pytest.fixture
+def second_broker():
+    """Yield a socket that stands for the second broker of a list, and that nothing should contact."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield server
+
+
+@pytest.mark.parametrize("protocol", ["openwire", "amqp"])
+def test_standby_waits_for_the_broker_that_holds_its_subscription(broker, second_broker, url, name, protocol):
+    port = broker.getTransportConnectors()[int(protocol == "amqp")].getConnectUri().getPort()
+    query = f"?classpath={JARS}" * (protocol == "openwire")
+    urls = [f"{protocol}://127.0.0.1:{number}{query}" for number in (port, second_broker.getsockname()[1])]
+    both, prices = f"failover:({','.join(urls)})", []
+
+    def book(price: str):
+        prices.append(price)
+
+    active, standby = Worker(both, history="memory:"), Worker(both, history="memory:")
+    for worker in (active, standby):
+        worker.trigger(f"topic:///{name}", subscription=name)(book)
+    with connect(url) as connection, active, standby:
+        active.stop()
+        connection.send(f"topic:///{name}", "450")
+        wait_until(lambda: prices == ["450"])
+        [subscription] = broker.getDestination(activemq("command.ActiveMQTopic")(name)).getConsumers()
+        subscription.getContext().getConnection().stop()
+        connection.send(f"topic:///{name}", "460")
+        wait_until(lambda: prices == ["450", "460"])
+    assert select.select([second_broker], [], [], 0)[0] == []
+
+
+def test_timeout_is_not_reported_as_a_session_limit(url, name, caplog, monkeypatch):
+    def time_out(_):
+        monkeypatch.undo()
+        raise jpype.JClass("jakarta.jms.JMSException")("AMQ219014: Timed out after waiting 30000 ms for response")
+
+    worker, done = Worker(url, history="memory:"), []
+
+    @worker.trigger(name, concurrency=2, order_by=True)
+    def book(order: str):
+        done.append(order)
+
+    monkeypatch.setattr(SessionSupply, "_fill_reserve", time_out)
+    with connect(url) as connection, worker:
+        connection.send(name, "tea")
+        wait_until(lambda: done)
+    assert ("reconnecting" in caplog.text, "refused a further session" in caplog.text) == (True, False)
