@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from jmsclient.clock import Clock
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, display_name
 from jmsclient.errors import HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
@@ -128,8 +129,8 @@ class Lane:
             window = SessionWindow(sessions, declaration.batch)
             spec = replace(spec, concurrency=sessions.concurrency, group_size=window.group_size if sessions.may_group else None)
             consumers = consumers and replace(consumers, may_share=window.may_share)
-            if sessions.concurrency > 1 and not capabilities.pipelines_sends:
-                publisher.queue.overlap_batches()
+            if declaration.concurrency > 1 and not capabilities.pipelines_sends:
+                publisher.queue.overlap_batches(declaration.concurrency)
         spec = replace(spec, consumers=consumers)
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
@@ -233,6 +234,11 @@ class Lane:
     def keeps_groups(self) -> bool:
         """Whether the broker has tied message groups to the consumers of this lane's pool."""
         return self._intake.keeps_groups
+
+    @property
+    def send_standstill(self) -> Standstill | None:
+        """The wait of the send that is in progress in the lane's transaction."""
+        return self._session.send_standstill
 
     @property
     def buffer(self) -> BufferCounters:

@@ -327,9 +327,10 @@ class RunningTrigger:
         ]
         if self.declaration.same_transaction and self.declaration.history is not None:
             history_standstills.append(self.declaration.history.transaction_standstill)
+        sends = [self._publisher.watch.standstill, *(lane.send_standstill for lane in self._lanes)]
         return {
             "history": None if self._disabled else longest_standstill(filter(None, history_standstills)),
-            "send": self._publisher.watch.standstill,
+            "send": longest_standstill(filter(None, sends)),
         }
 
     def stuck_handlers(self, now: float) -> str | None:

@@ -122,7 +122,7 @@ class SendQueue:
         """The wakeups of the threads that wait for the time of a retry."""
         self._closed = False
 
-    def overlap_batches(self, calls: int = MAX_THREADS - 1) -> None:
+    def overlap_batches(self, calls: int) -> None:
         """Allow up to one batch in flight per call and destination, so that a later call can overtake an earlier one."""
         self._max_overlap = min(calls, MAX_OVERLAP)
         self.adapt_overlap(is_at_limit=True)

@@ -27,6 +27,7 @@ from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
 from jmsclient.history.contract import new_token, stored_id
 from jmsclient.history.entries import Entry, Reply, State
 from jmsclient.jms.receiving.failure_tracker import delay_after_failures
+from jmsclient.jms.sending.send_errors import is_backpressure
 from jmsclient.message import Content, PropertyValue
 from jmsclient.message.dead_letter import COPY_REFUSED, KEY, ORIGINAL_DESTINATION, DeadLetterRecord, with_changes
 from jmsclient.message.envelope import decode
@@ -34,6 +35,7 @@ from jmsclient.message.unreadable import envelope_of, readable
 from jmsclient.transport.contract import RELEASE, RETRY, NotAQueueError, Outcome, Verb
 from jmsclient.trigger.declaration.joins import SetContent, with_source
 from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH
+from jmsclient.trigger.execution.send_watch import STANDSTILL_TTL
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
 from jmsclient.trigger.state.context import TriggerContext
@@ -240,7 +242,8 @@ class Disposal:
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=not outlasts_stop)) or (self._stop_flags.detached and not is_taken):
                 return Redeliver(outcome_at_stop)
-            delay = next_delay(delay, SEND_RETRY_DELAY, MAX_SEND_DELAY)
+            # Try a full queue often, because the health check forgets a destination that is not being tried.
+            delay = next_delay(delay, SEND_RETRY_DELAY, STANDSTILL_TTL / 2 if is_backpressure(refusal) else MAX_SEND_DELAY)
         return None
 
     def _attempt_send(
