@@ -613,6 +613,11 @@ class Intake:
         return sum(arrival.settled for arrival in self.queue.copy())
 
     @property
+    def has_session_per_message(self) -> bool:
+        """Whether the current receiver is a Java client's, and can roll one message back while it holds others."""
+        return getattr(self._current_receiver, "has_session_per_message", False)
+
+    @property
     def keeps_groups(self) -> bool:
         """The current receiver's value of `Receiver.keeps_groups`."""
         return (receiver := self._current_receiver) is not None and receiver.keeps_groups

@@ -25,6 +25,10 @@ class PooledReceiver(SettlingReceiver):
         super().__init__(context, spec, sink)
         self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
 
+    @property
+    def has_session_per_message(self) -> bool:
+        return not self.ties.keeps_consumers
+
     def dispose(self) -> None:
         super().dispose()
         self._pool.closed()

@@ -24,6 +24,8 @@ from jmsclient.trigger.state.message_log import DETAIL_LEVEL
 from jmsclient.trigger.state.work_item import WorkItem
 
 FLUSH_TIMEOUT = 5.0
+RETURN_TIMEOUT, RETURN_INTERVAL = 1.0, 0.005
+"""Seconds to wait for a released message to return ahead of the buffered messages with its key, and between checks."""
 
 
 class Settlements:
@@ -211,6 +213,13 @@ class Settlements:
         demand.withdraw()
         yield
         with suppress(JmsClientError):  # a failure here loses only the order, not a message
+            if (
+                is_blocked
+                and intake.has_session_per_message
+                and any(map(is_blocked, intake.queue.copy()))
+                and self._fetch_again(heads)
+            ):
+                return
             self._release_buffered(is_blocked)
             self._flush(clock.monotonic() + DRAIN_TIMEOUT)
             # Release again, because some brokers cannot confirm that no message is still in transit.
@@ -219,6 +228,28 @@ class Settlements:
         demand.resume(Pause.ORDER)
         if demand.is_active:
             intake.request_window()
+
+    def _fetch_again(self, heads: Sequence[Arrival]) -> bool:
+        """Put the released `heads` back at the front of the buffer, and resume fetching. Return False if they do not return soon.
+
+        The later messages can then stay. Each release would take them closer to the broker's delivery limit.
+        """
+        intake, clock, demand = self._intake, self._context.clock, self._context.demand
+        ids, buffered = [head.content.message_id for head in heads], set(intake.queue.copy())
+        self._flush(clock.monotonic() + DRAIN_TIMEOUT)
+        intake.buffer.max_prefetched = max(intake.buffer.max_prefetched, len(buffered) + len(heads))
+        demand.resume(Pause.ORDER)
+        deadline = clock.deadline(RETURN_TIMEOUT)
+        while demand.is_active and clock.remaining(deadline):
+            intake.request_window()
+            returned = [each for each in intake.queue.copy() if each not in buffered and each.delivery_count > 1]
+            if len(returned := [each for each in returned if each.content.message_id in ids]) == len(heads):
+                intake.put_back(intake.take_selected(returned))
+                return True
+            clock.wakeup().wait(RETURN_INTERVAL)
+        demand.pause(Pause.ORDER)
+        demand.withdraw()
+        return False
 
     def accept_now(self, item: WorkItem) -> None:
         """Acknowledge the message, and wait until the broker has processed the acknowledgement."""

@@ -83,3 +83,19 @@ def test_batches_keep_the_order_and_their_sends_arrive_whole(connection, queue, 
     assert [(message.text, message.properties["x-text"]) for message in messages] == [(text, text) for text in TEXTS]
     producer.send("end")
     assert session.create_consumer(queue).receive(30).text == "end"
+
+
+def test_redeliveries_of_an_ordered_message_cost_its_successors_no_delivery(connection, queue):
+    worker, done = Worker(URL, history="memory:"), []
+
+    @worker.trigger(queue, concurrency=4, order_by="customer", on_error="redeliver")
+    def handle(text: str, delivery: Delivery) -> None:
+        if text == "0" and delivery.message.delivery_count < 4:
+            wait_until(lambda: worker.triggers[queue].buffer["buffered"] == 3)
+            raise ValueError(text)
+        done.append((text, delivery.message.delivery_count))
+
+    connection.create_session().create_producer(queue).send_many(Message(text, properties={"customer": "a"}) for text in "0123")
+    with worker:
+        wait_until(lambda: len(done) == 4)
+    assert done == [("0", 4), ("1", 1), ("2", 1), ("3", 1)]
