@@ -21,6 +21,8 @@ from jmsclient.transport.contract import Arrival, ReceiverSpec, Transport
 
 MAX_MESSAGES, MAX_BYTES, MAX_SECONDS = 1000, 4 << 20, 1.0
 """A count stops at the first of these limits, and its result is then a lower bound."""
+TRUSTED_BYTES = 512 << 10
+"""ActiveMQ Classic silently ends a browser at the queue's memory limit, often 1 MB. A larger count is a lower bound there."""
 CACHE_TTL = 5.0
 REFUSAL_TTL = 600.0
 """Seconds before a refused request is repeated. A broker may log each refusal as a security event."""
@@ -92,7 +94,7 @@ class QueueDepths:
             session.close(self._clock.deadline(QUERY_TIMEOUT))
         if counter.error is not None:
             raise counter.error
-        if counter.has_stopped:
+        if counter.has_stopped or (self._transport.capabilities.browse_limit and counter.bytes > TRUSTED_BYTES):
             return replace(_UNKNOWN, messages_at_least=counter.count)
         return replace(_UNKNOWN, messages_current=counter.count)
 
@@ -106,15 +108,15 @@ class _MessageCounter:
         self.error: Exception | None = None
         self._clock = clock
         self._limit = limit
-        self._bytes = 0
+        self.bytes = 0
         self._stop_at = math.inf
 
     def delivered(self, batch: list[Arrival]) -> None:
         now = self._clock.monotonic()
         self._stop_at = min(self._stop_at, now + MAX_SECONDS)
         self.count += len(batch)
-        self._bytes += sum(arrival.size for arrival in batch)
-        if self.count >= self._limit or self._bytes >= MAX_BYTES or now >= self._stop_at:
+        self.bytes += sum(arrival.size for arrival in batch)
+        if self.count >= self._limit or self.bytes >= MAX_BYTES or now >= self._stop_at:
             self.has_stopped = True
             batch[0].receiver.withdraw()
 

@@ -82,13 +82,15 @@ def _launch(classpath: Sequence[str]) -> None:
     faulthandler.disable()
     try:
         options = shlex.split(os.environ.get(OPTIONS_VARIABLE, "").replace("\\", "\\\\"))
-        given = (*options, *os.environ.get("JAVA_TOOL_OPTIONS", "").split())
+        given = (*options, *os.environ.get("JAVA_TOOL_OPTIONS", "").split(), *os.environ.get("_JAVA_OPTIONS", "").split())
         if not any(option.endswith("GC") for option in given):
             options.insert(0, "-XX:+UseSerialGC")
         # After each of Java's garbage collections, JPype runs a full one in Python. A larger young generation makes both rarer.
         if not any(word in option for option in given for word in ("-Xm", "HeapSize", "New", "RAM")):
             options[:0] = ["-Xms96m", "-XX:NewSize=80m"]
-        options[:0] = ["-Xrs", "-Xms32m", "-XX:-UsePerfData"]  # -Xrs leaves SIGTERM and SIGINT to Python
+        elif not any(word in option for option in given for word in ("-Xms", "InitialHeapSize", "InitialRAM")):
+            options.insert(0, "-Xms32m")
+        options[:0] = ["-Xrs", "-XX:-UsePerfData"]  # -Xrs leaves SIGTERM and SIGINT to Python
         options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # suppress the warning if the user has an SLF4J provider too
         jars = [*classpath, READER_JAR, SUPPORT_JAR]
         jpype.startJVM(*options, jvmpath=library, classpath=jars, interrupt=True, convertStrings=True)

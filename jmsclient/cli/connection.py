@@ -11,16 +11,39 @@ from typing import Any
 
 import click
 
+from jmsclient.cli.output import echo
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.errors import ConfigurationError
 from jmsclient.jms.connection import Connection, core_of
+from jmsclient.options import check_seconds
 from jmsclient.transport.redaction import redact
 
 NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits; start the worker that holds the store first"
 
-url_option = click.option(
-    "--url", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_URL", help="Broker URL. Default: JMSCLIENT_URL."
-)
+
+def url_option(command: Any) -> Any:
+    """Add the options `--url` and `--request-timeout`. `open_connection` reads the latter."""
+    timeout = click.option(
+        "--request-timeout",
+        type=float,
+        metavar="SECONDS",
+        default=30.0,
+        expose_value=False,
+        callback=lambda context, _, seconds: context.meta.update(
+            timeout=check_seconds("--request-timeout", seconds, minimum=0.001)
+        ),
+        help="Time limit for each response of the broker, and for Java's start.  [default: 30]",
+    )
+    url = click.option(
+        "--url", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_URL", help="Broker URL. Default: JMSCLIENT_URL."
+    )
+    return url(timeout(command))
+
+
+def request_timeout() -> float:
+    """Return the `--request-timeout` of the command that runs on this thread."""
+    context = click.get_current_context(silent=True)
+    return float(context.meta.get("timeout", 30.0)) if context else 30.0
 
 
 def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
@@ -51,11 +74,14 @@ def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
     return url if "attach" in endpoint.parameters else f"{url.strip()}&attach=yes"
 
 
-def open_connection(url: str | None, command: str, **options: Any) -> Connection:
-    """Open a command's connection to the broker. An embedded store must already exist."""
+def open_connection(url: str | None, command: str, *, create: bool = False, **options: Any) -> Connection:
+    """Open a command's connection to the broker. An embedded store must already exist, unless `create` is set."""
     from jmsclient import connect
 
-    return connect(checked_url(url, command), **options)
+    connection = connect(checked_url(url, command, create=create), **{"request_timeout": request_timeout(), **options})
+    if command.startswith(("browse", "dead-letters", "trace")) and connection.capabilities.browse_limit is not None:
+        echo("this broker shows a browser only the messages that fit into its memory, so a queue can hold more", err=True)
+    return connection
 
 
 def is_store_owner(connection: Connection) -> bool:

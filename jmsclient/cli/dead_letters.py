@@ -20,7 +20,7 @@ from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import current_user, open_store
 from jmsclient.cli.message_format import format_message, local_time, print_fields, write_line
-from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, print_table, table_option
+from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, print_table, table_option, warn
 from jmsclient.cli.progress import Progress
 from jmsclient.cli.send import read_seconds
 from jmsclient.cli.setting_options import history_option, namespace_option
@@ -30,6 +30,7 @@ from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.connection import Connection
 from jmsclient.operations.browse import fields_of, is_missing_queue, properties_of, unparsed_body
+from jmsclient.operations.console.processes import read_heartbeats
 from jmsclient.operations.dead_letter_owner import UNNAMED, DeadLetterOwner
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.operations.dead_letters import (
@@ -255,6 +256,7 @@ class _Service(ExitStack):
         self._requested = name
         self._name = name if name and namespace == UNNAMED else namespace
         self._owner = DeadLetterOwner([self._name], lambda: [self._store] if self._url else [])
+        self._checked_triggers: set[str] = set()
         self.left: Counter[str | None] = Counter()
         """The number of selected messages that were not taken, by their service. None stands for an unknown service."""
 
@@ -315,6 +317,11 @@ class _Service(ExitStack):
             return f"its trigger {record.trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
         if record.service not in (None, self._namespace) and not (self._assume_ours or self._owner.has_recorded(message)):
             return f"it failed in service {record.service!r}; give its --namespace, or --assume-ours if it uses this one"
+        if (trigger := record.trigger) and trigger not in self._checked_triggers and (board := self._store.notices):
+            self._checked_triggers.add(trigger)
+            if not any(process.state == "alive" and process.runs(trigger) for process in read_heartbeats(board)):
+                listing = suggest("in-doubt list --all", "history", "namespace")
+                warn(f"no worker reports that it runs {display_name(trigger)}, so its messages wait in the history; see: {listing}")
         return park_for_trigger(self._store, message, current_user())
 
 

@@ -1,7 +1,7 @@
 """`jmsclient in-doubt list|show|decide`: inspects and resolves parked In Doubt messages (TR-34).
 
-The commands need only the history, and never create its file. `decide` records the operator's decision in the history, and a worker
-that runs the trigger applies it. Their memory does not depend on the number of parked messages.
+Except with `--requeue`, the commands need only the history, and never create its file. `decide` records the decision there, and a
+worker that runs the trigger applies it. Their memory does not depend on the number of parked messages.
 """
 
 from __future__ import annotations
@@ -11,27 +11,33 @@ import os
 import re
 import socket
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.message_format import print_fields
-from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.output import echo, print_json_lines, print_table, table_option, warn
 from jmsclient.cli.parked_selection import ParkedSelection, still_undecided
 from jmsclient.cli.progress import Progress
+from jmsclient.cli.requeue import requeue
+from jmsclient.cli.send_saved import copy_sender
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.cli.time_options import before_option, since_option
 from jmsclient.destination import with_display_names
-from jmsclient.errors import ConfigurationError, IllegalStateError, printable
+from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError, printable
 from jmsclient.history.entries import Decide
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of, parked_message
+from jmsclient.operations.dead_letters import retry_target
+from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.redaction import redact
 from jmsclient.trigger.policies.in_doubt_text import MAY_HAVE_UNSENT_MESSAGES, UNSENT_MESSAGES_WARNING
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again, outgoing_of
@@ -76,15 +82,19 @@ def filter_options(command: Any) -> Any:
 
 @in_doubt.command("list")
 @click.option("--decided", is_flag=True, help="List decided messages that are waiting for a worker instead.")
+@click.option("--all", "everything", is_flag=True, help="Also list decided messages and open joins.")
 @table_option
 @filter_options
 @history_options
-def list_parked(history: str | None, namespace: str, trigger: str | None, form: str, *, decided: bool, **criteria: Any) -> None:
-    """List the parked messages, oldest first."""
+def list_parked(
+    history: str | None, namespace: str, trigger: str | None, form: str, *, decided: bool, everything: bool, **criteria: Any
+) -> None:
+    """List the parked messages, oldest first, and count all other work that only a worker would finish."""
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger) if trigger else None
-        scan = store.scan_parked(trigger, decided=decided)
+        scan = _unfinished(store, trigger) if everything else store.scan_parked(trigger, decided=decided)
+        _print_other_work(store, trigger, only_outbox=everything or decided)
         if (first := next(scan, None)) is None:
             scope.print_hints(trigger)
             text = "no decided messages are waiting" if decided else "no In Doubt messages"
@@ -103,8 +113,32 @@ def list_parked(history: str | None, namespace: str, trigger: str | None, form: 
         parked = _matching(counted(), **criteria)
         if form == "json":
             print_json_lines(map(_summary, parked))
-        elif not _print_parked(parked, decided=decided):
+        elif not _print_parked(parked, decided=decided or everything):
             echo(f"none of the {total:,} messages matches the filters")
+
+
+def _unfinished(store: DocumentHistory, trigger: str | None) -> Iterator[ParkedMessage]:
+    """Yield every received message that the history holds."""
+    yield from (message for message in store.scan_parked(trigger) if not message.abandoned)  # those also count as decided
+    yield from chain(store.scan_pending(trigger), store.scan_parked(trigger, decided=True))
+
+
+def _print_other_work(store: DocumentHistory, trigger: str | None, *, only_outbox: bool) -> None:
+    others = () if only_outbox else chain(store.scan_pending(trigger), store.scan_parked(trigger, decided=True))
+    counts = Counter(
+        "open joins" if message.decision == "join" else "decided messages" for message in others if not message.abandoned
+    )
+    if (outbox := store.outbox) is not None:
+        queues = [
+            queue
+            for name in outbox.triggers()
+            if trigger in (None, name)
+            for queue in outbox.backlog_with_delayed(name, time.time())
+        ]
+        counts["unsent messages"] = sum(queue.waiting + queue.refused + queue.held + queue.delayed for queue in queues)
+    for kind, count in (+counts).items():
+        command = suggest("outbox stats" if kind == "unsent messages" else "in-doubt list --all", "history", "namespace")
+        echo(f"{kind} that wait in the history for a worker: {count:,}; see: {command}", err=True)
 
 
 @in_doubt.command("show")
@@ -142,6 +176,9 @@ def show_parked(
 @click.option("--new", is_flag=True, help="The message was not processed: run the handler, which repeats any work that was done.")
 @click.option("--duplicate", is_flag=True, help="The message was processed: mark it as completed. Nothing is sent for it.")
 @click.option("--send-again", "send", is_flag=True, help="Send its unconfirmed outgoing messages; do not run the handler.")
+@click.option("--requeue", "to_broker", is_flag=True, help="Move it back to its queue. Also takes decided messages and open joins.")
+@click.option("--to", metavar="QUEUE", help="With --requeue: the queue to use instead.")
+@url_option
 @click.option("--by", metavar="WHO", help="Name to record with the decision.  [default: the current user]")
 @click.option("--dry-run", is_flag=True, help="Show the preview, and decide nothing.")
 @click.option("--yes", is_flag=True, help="With --all: do not ask for confirmation.")
@@ -158,6 +195,9 @@ def decide_parked(
     new: bool,
     duplicate: bool,
     send: bool,
+    to_broker: bool,
+    to: str | None,
+    url: str | None,
     by: str | None,
     everything: bool,
     dry_run: bool,
@@ -165,29 +205,35 @@ def decide_parked(
     **criteria: Any,
 ) -> int:
     """Resolve parked messages. The trigger's workers check for decisions every 5 s and apply them."""
-    if new + duplicate + send != 1:
+    if new + duplicate + send + to_broker != 1:
         raise click.UsageError(
-            "give one decision: --new runs the handler, --duplicate marks it as completed, --send-again sends its messages"
+            "give one decision: --new runs the handler, --duplicate marks it as completed, --send-again sends its messages, "
+            "--requeue returns it to its queue"
         )
+    if to is not None and not to_broker:
+        raise click.UsageError("--to needs --requeue")
     if bool(ids) == everything:
         raise click.UsageError("give either IDs or --all")
     if ids and any(value is not None for value in criteria.values()):
         raise click.UsageError("--reason, --since and --before filter --all, and cannot be combined with IDs")
     if by == "":
         raise ConfigurationError("by='': specify who decides; the name is stored with the message")
-    decision = "new" if new else "duplicate" if duplicate else "send again"
+    decision = "new" if new else "duplicate" if duplicate else "send again" if send else "requeue"
     with open_store(history, namespace) as store, ParkedSelection() as selection:
         scope = HistoryScope(store)
         # Select all messages first, so that an unknown id fails the command before any message is decided.
-        messages: Iterable[ParkedMessage] = [_find(store, scope, trigger, source, id_) for id_ in ids]
+        named = [_find(store, scope, trigger, source, id_) for id_ in ids]
         if everything:
             trigger = scope.resolve(trigger) if trigger else None
             # Leave out messages that are parked during a long scan, because `--yes` has not confirmed them.
             latest = time.time() + CLOCK_TOLERANCE
             criteria["before"] = latest if criteria["before"] is None else min(latest, criteria["before"])
-            parked = store.scan_parked(trigger)
-            messages = (message for message in _matching(parked, **criteria) if source in (None, message.source))
-        for message in messages:
+
+        def selected() -> Iterable[ParkedMessage]:
+            parked = named or (_unfinished(store, trigger) if to_broker else store.scan_parked(trigger))
+            return (message for message in _matching(parked, **criteria) if source in (None, message.source))
+
+        for message in selected():
             if send:
                 _check_can_send(message, everything=everything)
             selection.add(message)
@@ -203,6 +249,8 @@ def decide_parked(
             return 0
         if everything and not yes:
             click.confirm(f"Decide {selection.count:,} as {decision}?", abort=True, err=True)
+        if to_broker:
+            return _requeue(store, selected(), url, to, by or current_user())
         return _decide(store, selection, decision, by or current_user(), only_undecided=everything)
 
 
@@ -259,6 +307,19 @@ def _decide(store: DocumentHistory, selection: ParkedSelection, decision: str, u
     return exit_code
 
 
+def _requeue(store: DocumentHistory, messages: Iterable[ParkedMessage], url: str | None, to: str | None, user: str) -> int:
+    exit_code, target = 0, None if to is None else retry_target(to)
+    with open_connection(url, "--requeue") as connection, copy_sender(connection, cache(warn)) as send:
+        for message in messages:
+            name = f"{_display_trigger(message.trigger)} {message.id}"
+            try:
+                echo(f"{name}: {requeue(store, connection, send, target, message, user)}")
+            except (IllegalStateError, MessageFormatError, NotAQueueError) as error:
+                exit_code = 1
+                echo(f"{name} stays in the history: {error}", err=True)
+    return exit_code
+
+
 def current_user() -> str:
     """Return the user who runs this command, as `USER@HOST`. A user without a name, as in many containers, is `uid-N`."""
     try:
@@ -275,6 +336,9 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
         is_short_name = store.find_parked(id_, default, source=source) and not _has_parked(store, trigger)
         trigger = default if is_short_name else scope.resolve(trigger, id_)
     matches = store.find_parked(id_, trigger, source=source) or _find_escaped(store, trigger, source, id_)
+    matches = matches or [
+        message for message in store.scan_pending(trigger) if message.id == id_ and source in (None, message.source)
+    ]
     unique = {(message.trigger, message.source): message for message in matches}
     candidates = list(unique.values())
     if not candidates:

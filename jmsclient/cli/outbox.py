@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from jmsclient.cli.connection import checked_url, url_option
+from jmsclient.cli.connection import checked_url, request_timeout, url_option
 from jmsclient.cli.error_queues import physical_destination
 from jmsclient.cli.logs import CommandLogging
 from jmsclient.cli.message_format import print_fields
@@ -82,7 +82,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         read_settings(),
     )
     CommandLogging(settings).finish()
-    connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=30.0, name=namespace)
+    connector = Connector(urls, listener, clock=SYSTEM_CLOCK, timeout=request_timeout(), name=namespace)
 
     def stop(_: int) -> None:
         connector.stop()

@@ -11,7 +11,7 @@ from functools import cache
 
 import click
 
-from jmsclient.cli.connection import NON_PERSISTENT_LOSS, checked_url, is_store_owner, url_option
+from jmsclient.cli.connection import NON_PERSISTENT_LOSS, checked_url, is_store_owner, open_connection, url_option
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.saved_messages import is_saved_record
 from jmsclient.cli.send_lines import BatchSender, send_lines
@@ -123,7 +123,6 @@ def send(
 
     BODY "-" is read from stdin.
     """
-    from jmsclient import connect
     from jmsclient.destination import parse_destination
 
     target = parse_destination(destination)
@@ -153,7 +152,7 @@ def send(
 
     @contextmanager
     def open_sender() -> Iterator[BatchSender[Message]]:
-        with connect(url) as connection:
+        with open_connection(url, "send", create=True) as connection:
             producer = connection.create_session().create_producer(
                 target, persistent=not non_persistent, priority=priority, time_to_live=time_to_live, delivery_delay=delivery_delay
             )

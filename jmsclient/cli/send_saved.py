@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import cache, partial
 
-from jmsclient.cli.connection import NON_PERSISTENT_LOSS, is_store_owner
+from jmsclient.cli.connection import NON_PERSISTENT_LOSS, is_store_owner, open_connection
 from jmsclient.cli.output import warn
 from jmsclient.cli.saved_messages import read_record
 from jmsclient.cli.send_lines import BatchSender, send_lines
 from jmsclient.destination import Destination, parse_destination
-from jmsclient.jms.connection import core_of
+from jmsclient.jms.connection import Connection, core_of
 from jmsclient.jms.sending.outgoing import MessageIds, SendOptions
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.settings.destinations import DestinationSettings
@@ -42,28 +42,29 @@ def send_saved(path: str, url: str, destination: Destination, reply_to: str | No
 
 @contextmanager
 def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]) -> Iterator[BatchSender[PlainContent]]:
-    from jmsclient import connect
-
-    with connect(url) as connection:
-        core = core_of(connection)
+    with open_connection(url, "send", create=True) as connection, copy_sender(connection, warn_once) as send:
         connection.capabilities.check_destination(target)
-        session = core.transport.open_session(transacted=False, deadline=core.clock.deadline(core.request_timeout))
-        senders = SenderCache(session, core.clock)
-        with closing(senders):
+        yield partial(send, target)
 
-            def send(copies: list[PlainContent]) -> Iterable[str]:
-                for copy in copies if is_store_owner(connection) else ():
-                    _keep_in_store(copy, target, warn_once)
-                for copy in copies if connection.capabilities.assigns_message_ids else ():
-                    keep_identity(copy)
-                    if copy.kind is MessageKind.OBJECT:
-                        warn_once(
-                            "except on ActiveMQ Classic and Artemis, a Java client sends a saved ObjectMessage as a BytesMessage"
-                        )
-                core.background.call_shielded(partial(senders.send, target, copies))
-                return [str(copy.message_id) for copy in copies]
 
-            yield send
+@contextmanager
+def copy_sender(connection: Connection, warn_once: Callable[[str], None]) -> Iterator[Callable[..., Iterable[str]]]:
+    """Yield a function that sends a list of copies to a destination, and returns their ids."""
+
+    def send(target: Destination, copies: list[PlainContent]) -> Iterable[str]:
+        for copy in copies if is_store_owner(connection) else ():
+            _keep_in_store(copy, target, warn_once)
+        for copy in copies if connection.capabilities.assigns_message_ids else ():
+            keep_identity(copy)
+            if copy.kind is MessageKind.OBJECT:
+                warn_once("except on ActiveMQ Classic and Artemis, a Java client sends a saved ObjectMessage as a BytesMessage")
+        core.background.call_shielded(partial(senders.send, target, copies))
+        return [str(copy.message_id) for copy in copies]
+
+    core = core_of(connection)
+    session = core.transport.open_session(transacted=False, deadline=core.clock.deadline(core.request_timeout))
+    with closing(SenderCache(session, core.clock)) as senders:
+        yield send
 
 
 def _keep_in_store(copy: PlainContent, target: Destination, warn_once: Callable[[str], None]) -> None:

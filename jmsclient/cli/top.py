@@ -15,7 +15,7 @@ from functools import partial
 
 import click
 
-from jmsclient.cli.connection import checked_url, open_connection, url_option
+from jmsclient.cli.connection import checked_url, open_connection, request_timeout, url_option
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import PIPED_TABLE_WIDTH, table_option
@@ -120,7 +120,8 @@ def _direct_fetcher(url: str | None, history: str | None, namespace: str) -> Ite
             scope = HistoryScope(store)
             if scope.other_namespaces:
                 scope.print_hints()
-        deployment = Deployment(namespace, partial(open_connection, url, "top"), {without_secrets(history): store})
+        connect = partial(open_connection, url, "top", request_timeout=request_timeout())
+        deployment = Deployment(namespace, connect, {without_secrets(history): store})
         with closing(ConsoleService(deployment)) as service:
             if uses_java(parse_failover_urls(url)):
                 with suppress(JmsClientError):  # the overview reports the error

@@ -260,6 +260,17 @@ class DocumentHistory(ABC):
         """
         return resume_listing(self.decided(trigger, limit=NO_LIMIT) if decided else _undecided(self, trigger), after)
 
+    def scan_pending(self, trigger: str | None = None) -> Iterator[ParkedMessage]:
+        """Iterate over the stored messages that are not due: open join sets, and decided messages that run or await a retry.
+
+        Args:
+            trigger: A trigger's name, or None for all.
+
+        Returns:
+            The messages, in no fixed order. The default implementation lists none.
+        """
+        return iter(())
+
     def count_parked(self, trigger: str | None = None) -> ParkedCount:
         """Count the messages of `in_doubt`. The default implementation reads them all.
 

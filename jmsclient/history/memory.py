@@ -75,6 +75,11 @@ class MemoryParkedIndex:
             self._sources.add(key[1])
             insort(self._places.setdefault((key[0], new.group), []), Place(new.number, *key))
 
+    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+        with self._reading() as now:
+            copies = (record for key, record in self._records.items() if key[0] == trigger and record.copy is not None)
+            return iter([_parked_message(record, now) for record in copies if record.stored.locked_until > now])
+
     def triggers(self) -> list[str]:
         with self._reading():
             return sorted({trigger for trigger, _ in self._places})

@@ -28,6 +28,9 @@ class ParkedIndex(Protocol):
     def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
         """Return the next messages of the trigger `after.trigger`. Fewer than `limit` means that no more follow."""
 
+    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+        """Yield the messages that `page` leaves out, because their time or lease has not ended."""
+
     def count(self, trigger: str) -> tuple[int, bool]:
         """Return the number of undecided messages, and whether it is exact."""
 
@@ -54,6 +57,9 @@ class PagedHistory(DocumentHistory):
             raise ConfigurationError(f"page_size={page_size!r}: expected 1 or more")
         listed = self._merge_pages(trigger, Place.parse(after), min(page_size, NO_LIMIT), decided=decided)
         return (replace(message, cursor=_place_of(time, message).cursor) for time, message in listed)
+
+    def scan_pending(self, trigger: str | None = None) -> Iterator[ParkedMessage]:
+        return (message for name in self._parked_triggers(trigger) for message in self._parked_index.pending(name))
 
     def count_parked(self, trigger: str | None = None) -> ParkedCount:
         total = ParkedCount()

@@ -183,11 +183,15 @@ class WorkerConfig:
         for name, definition in self.definitions.items():
             declared_history = self.settings(name)["history"]
             history = None if declared_history is None else environment["history_for"](declared_history, namespace)
+            if "history" not in self.settings(name):
+                history = environment.get("history")
             if takes_transaction(definition.function) and history is not None and not history.transactional:
+                advice = "if its SqlHistory is in a test database, call jms.isolate(worker) before jms.run, or else"
+                if isinstance(declared_history, str):
+                    advice = "it never opens a history URL, which could be production's, so"
                 raise ConfigurationError(
                     f"trigger {display_name(name)!r}: its handler takes a HistoryTransaction or a session, "
-                    f"so the fixture cannot replace its history; "
-                    "if its SqlHistory is in a test database, call jms.isolate(worker) before jms.run, or else "
+                    f"so the fixture cannot replace its history; {advice} "
                     "pass a test database: history=SqlHistory(…) to jms.isolate or jms.run, or database= to jms.crash_everywhere"
                 )
             error_destination = tables.apply(definition).settings.get("error_destination") or environment["error_destination"]

@@ -23,6 +23,8 @@ class WorkerEnvironment(TypedDict):
 
     It takes the history or its URL, the namespace and optionally a test database. The worker does not close the replacement.
     """
+    history: NotRequired[DocumentHistory | None]
+    """The history for triggers that neither have one nor turn it off with `history=None`."""
     outbox: NotRequired[Outbox | None]
     """The outbox to relay instead of the worker's own, whose real messages must not move to the test's broker."""
 

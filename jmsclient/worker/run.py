@@ -43,7 +43,7 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
-from jmsclient.trigger.running import RunningTrigger
+from jmsclient.trigger.running import RunningTrigger, TriggerState
 from jmsclient.trigger.subscription import check_unique_subscriptions
 from jmsclient.worker.async_host import HostedRun
 from jmsclient.worker.competing_triggers import competing_triggers
@@ -53,6 +53,7 @@ from jmsclient.worker.control import handle_request
 from jmsclient.worker.control_socket import ControlSocket
 from jmsclient.worker.decision_watch import DecisionWatch, watch_decisions
 from jmsclient.worker.heartbeat import Heartbeat
+from jmsclient.worker.late_client_id import LateClientIdPool, SubscribingTrigger
 from jmsclient.worker.lifespan import AsyncLifespan
 from jmsclient.worker.loops import WorkerLoops
 from jmsclient.worker.namespaces import NamespaceGuard, warn_of_other_namespaces
@@ -218,7 +219,7 @@ class WorkerRun:
             for warning in (*TriggerTables().unmatched(config.definitions.values()), *competing_triggers(config.declared())):
                 logger_of("worker").warning("%s", warning)
         declarations = self._declarations()
-        self.transport = self._connect()
+        self.transport = self._connect(declarations)
         self._resources = SendResources(self.transport, self._clock)
         loop, context = self._enter_lifespan()
         config.after_lifespan_start()
@@ -320,14 +321,23 @@ class WorkerRun:
             self._histories[key] = self._history_opener(history, namespace=namespace, operation_timeout=operation_timeout)
         return self._histories[key]
 
-    def _connect(self) -> Transport:
+    def _connect(self, declarations: Sequence[Declaration]) -> Transport:
         options = self._config.options
         urls = self._urls = self._config.broker_urls(self._config.client_id)
-        self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
+        subscribers = [declared for declared in declarations if declared.subscriptions]
+        needs_id = any(each.enabled or each.no_local or self._initial_state(each) != "disabled" for each in subscribers)
+        defers_id = urls.client_id is not None and not needs_id and any(each.adopt for each in subscribers)
+        connector = partial(Connector, listener=self, clock=self._clock, timeout=options.request_timeout, name=self._name)
+        self._connector = connector(self._config.broker_urls(None) if defers_id else urls)
         if self.stopping:  # the stop was requested before the connector existed
             raise StoppedEarly
         first = self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
+        if defers_id:
+            return LateClientIdPool(first, self._clock, connector(urls).connect_once)
         return ConnectionPool(first, self._clock, self._connector.connect_another)
+
+    def _initial_state(self, declaration: Declaration) -> TriggerState:
+        return self._config.initial_states.get(declaration.name, "enabled" if declaration.enabled else "disabled")
 
     def _enter_lifespan(self) -> tuple[ApplicationLoop | None, ApplicationContext]:
         """Enter the lifespan. Return the application's event loop, if there is one, and its context variables."""
@@ -379,7 +389,7 @@ class WorkerRun:
             has_default_name=has_default_name,
             client_id=self._config.client_id,
         )
-        self.triggers[declaration.name] = RunningTrigger.start(
+        self.triggers[declaration.name] = (SubscribingTrigger if declaration.subscriptions else RunningTrigger).start(
             declaration,
             self.transport,
             worker=this_process(),
@@ -389,7 +399,7 @@ class WorkerRun:
             request_timeout=self._config.options.request_timeout,
             watchdog=self._watchdog,
             default_read_ahead=self._config.options.default_read_ahead,
-            state=self._config.initial_states.get(declaration.name, "enabled" if declaration.enabled else "disabled"),
+            state=self._initial_state(declaration),
             urls=self._urls,
             resources=self._resources,
         )

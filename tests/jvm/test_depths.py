@@ -1,5 +1,6 @@
 """Depths are counted within limits, and neither answers nor refusals are requested at every call. These tests need no Java."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 from uuid import uuid4
 
@@ -44,3 +45,10 @@ def test_missing_right_is_not_retried_but_a_missing_queue_is(transport, monkeypa
         with pytest.raises(error):
             queues.get(QUEUE, None)
     assert inquire.call_count == calls
+
+
+def test_large_count_is_a_lower_bound_if_the_broker_limits_browsers(transport, monkeypatch):
+    monkeypatch.setattr(depths, "TRUSTED_BYTES", 1)
+    classic = Mock(wraps=transport, capabilities=replace(transport.capabilities, browse_limit=400))
+    found = depths.QueueDepths(classic, lambda *_: None, SYSTEM_CLOCK).get(QUEUE, None)
+    assert (found.messages_current, found.messages_at_least) == (None, 5)

@@ -2,6 +2,8 @@
 
 import pytest
 
+from jmsclient import Message
+from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.problems import checked_sources, find_problems
 
 pytestmark = pytest.mark.rule("OP-9")
@@ -34,6 +36,7 @@ PAUSED, GROWING, SUSPENDED = "production:destination:q", "grows:destination:q", 
         ({"history": {"error": "slow"}, "counts": COUNTS | {"in_doubt": None}}, [QUEUE], {"in_doubt"}),
         ({"destinations": {"error": "slow"}, "counts": COUNTS | {"dead_letter": None}}, [], {"dead", "link:w", PAUSED, GROWING}),
         ({"workers": [], "triggers": [], "workers_error": "slow"}, [QUEUE], {"link:w", SUSPENDED}),
+        ({"workers": [], "triggers": []}, [QUEUE], {"link:w", SUSPENDED}),
         ({"workers": [WORKER | {"state": "silent"}], "triggers": []}, [QUEUE], {"link:w", SUSPENDED}),
         ({}, [QUEUE | {"messages_current": None, "production_paused": None, "chart": None}], {PAUSED, GROWING}),
         ({}, [QUEUE | {"chart": {"waiting": [100, 200, None, 400, 500]}}], {GROWING}),
@@ -56,3 +59,24 @@ def test_history_outage_is_one_problem_per_trigger_with_its_cause(reason, keys):
     assert [problem.key for problem in problems] == keys
     assert "disk full" in problems[0].text
     assert problems[0].since == 30.0
+
+
+def test_database_outage_is_one_row_and_resolves_none_of_its_consequences():
+    health = [
+        {"kind": kind, "trigger": "t", "cause": "refused\n\tIs it running?", "seconds": 20.0} for kind in ("history", "outbox")
+    ]
+    overview = OVERVIEW | {
+        "workers": [WORKER | {"connected": True, "problems": health}],
+        "triggers": [TRIGGER | {"reason": "history_unavailable"}],
+        "outbox": {"items": [], "error": "refused"},
+        "counts": dict.fromkeys(COUNTS),
+    }
+    consequences, outage = find_problems(overview, []), overview | {"history": {"error": "refused"}}
+    assert "refused Is it running?" in consequences[0].text
+    assert [problem.key for problem in find_problems(outage, [])] == ["history"]
+    assert [problem.source in checked_sources(outage, []) for problem in consequences] == [False] * 3
+
+
+def test_xml_preview_starts_at_the_content():
+    xml = '<?xml version="1.0" encoding="UTF-8" standalone="yes"?>\n<order xmlns="urn:shop">\n  <id>7</id></order>'
+    assert ContentFormatter(bodies=True).hint(Message(xml)) == "<order> <id>7</id></order>"

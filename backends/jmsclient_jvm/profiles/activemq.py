@@ -251,6 +251,7 @@ class OpenWireProfile(_ActiveMqProfile):
 
     def configure(self, factory: Any) -> None:
         factory.getPrefetchPolicy().setQueuePrefetch(0)
+        factory.getPrefetchPolicy().setQueueBrowserPrefetch(4)  # by default, even a short count downloads 400 bodies
         factory.getPrefetchPolicy().setDurableTopicPrefetch(0)
         factory.getPrefetchPolicy().setOptimizeDurableTopicPrefetch(0)
         # At a full queue, an asynchronous send stops the whole connection. With a producer window, the broker drops it instead.

@@ -157,6 +157,8 @@ class IbmMqProfile(Profile):
         return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
 
     def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
+        if str(source.getBaseQueueManagerName() or "").strip() not in ("", str(self._factory.getQueueManager())):
+            return None  # the inquiry would find a local queue of the same name
         return current_depth(self._factory, str(source.getBaseQueueName()), endpoint) if self._is_direct else None
 
     def queue_read_ahead(self, source: Any, endpoint: Endpoint) -> QueueReadAhead:

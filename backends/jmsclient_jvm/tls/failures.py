@@ -33,6 +33,8 @@ def tls_problem(exception: Any, settings: TlsSettings | None) -> str | None:
         return "the broker's certificate has expired; it must be renewed"
     if has("CertificateNotYetValidException"):
         return "the broker's certificate is not valid yet; compare the clocks of both machines"
+    if "No appropriate protocol" in text:
+        return "Java has disabled this cipher or protocol; choose another (SSLCIPH on IBM MQ), or edit jdk.tls.disabledAlgorithms"
     if _WRONG_HOST.search(text):
         return "the broker's certificate is for another host name; connect with a name or address that the certificate lists"
     if has("CertificateException"):

@@ -76,6 +76,12 @@ class RedisParkedIndex:
         waiting = self._walk(index, "undecided", start, limit, is_undecided)
         return list(islice(heapq.merge(waiting, abandoned, key=self._sort_key), limit))
 
+    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+        index = self._keys.index(trigger)
+        now, _, undecided = self._members(index, "undecided", (1, b""), 0)
+        _, keys = self._time_and_members(index, -1 - undecided)  # the undecided part comes last
+        return self._read(index, keys, now, lambda _, decided, lease_expired: decided and not lease_expired)
+
     def count(self, trigger: str) -> tuple[int, bool]:
         index = self._keys.index(trigger)
         _, abandoned, undecided = self._members(index, "abandoned", (1, b""), HEAD_SIZE)

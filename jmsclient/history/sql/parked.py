@@ -33,6 +33,7 @@ _DECIDED = [f"state = 'in_doubt' AND decision = '{decision}'" for decision in ("
 _DECIDED += ["state = 'in_doubt' AND decision = 'join' AND lease_until <= :now"]
 _STOPPED = "state IN ({}) AND decision IS NOT NULL AND lease_until <= :now AND expires_at + 0 > 1e300"  # + 0 avoids its index
 _ABANDONED, _RUN_AGAIN = _STOPPED.format("'processing'"), _STOPPED.format("'processing', 'retrying', 'failed'")
+_PENDING = "lease_until > :now AND expires_at > 1e300 AND (decision = 'join' OR state IN ('processing', 'retrying', 'failed'))"
 _COLUMNS = "namespace, trigger_id, source, id, reason, copies, owner, attempt, decision, decided_by, decided_at, state"
 
 
@@ -72,6 +73,17 @@ class SqlParkedIndex:
             )
             rows = query(self._select("at", f"({union} ORDER BY at, source, id LIMIT {limit}) e ORDER BY at, source, id"))
         return _listed(rows, dialect, now)
+
+    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+        after = Place(0, trigger)
+        entries = f"{self._prefix}entries e WHERE {_TRIGGER} AND {_PENDING} AND (source, id) > (:source, :id)"
+        while True:
+            with self._session(after) as (query, dialect, now):
+                page = _listed(query(self._select("0", f"{entries} ORDER BY source, id LIMIT 100")), dialect, now)
+            if not page:
+                return
+            yield from (message for _, message in page)
+            after = Place(0, trigger, page[-1][1].source, page[-1][1].id)
 
     def count(self, trigger: str) -> tuple[int, bool]:
         with self._session(Place(0, trigger)) as (query, dialect, _):

@@ -17,7 +17,7 @@ from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
 from jmsclient.message.xml_text import encoding_of_bytes
 from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, properties_of, valid_timestamp
-from jmsclient.operations.console.text import Json, as_text
+from jmsclient.operations.console.text import MAX_VALUE_LENGTH, Json, as_text
 from jmsclient.operations.console.xml_bodies import has_xml_field, indented, is_xml
 
 MAX_FIELDS = 200
@@ -25,6 +25,7 @@ MAX_BODY_LENGTH = 20_000
 MAX_SEARCHED_LENGTH = 8 << 20
 MAX_HINT_LENGTH = 80
 MAX_HINT_FIELDS = 3
+_XML_BOILERPLATE = re.compile(r"""\ufeff|<\?.*?\?>|<!--.*?-->|\sxmlns[:\w.-]*=("[^"]*"|'[^']*')""", re.DOTALL)
 
 
 class ContentFormatter:
@@ -48,6 +49,8 @@ class ContentFormatter:
             source = ", ".join(
                 f"{name} {as_text(value, MAX_HINT_LENGTH)}" for name, value in islice(source.items(), MAX_HINT_FIELDS)
             )
+        elif isinstance(source, str) and is_xml(source):
+            source = " ".join(_XML_BOILERPLATE.sub("", source[:MAX_VALUE_LENGTH]).split())
         return "" if source is None else as_text(source, MAX_HINT_LENGTH)
 
     def has_field(self, message: Message, name: str, value: str) -> bool:

@@ -75,17 +75,20 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
     for destination in sorted(destinations, key=lambda item: item["name"]):
         problems += _from(f"destination:{destination['key']}", _destination_problems(destination))
+    if overview["history"]["error"]:  # one row stands for the outage and its consequences
+        problems = [problem for problem in problems if problem.source != "history"]
     return sorted(problems, key=lambda item: item.level != "wrong")
 
 
 def checked_sources(overview: Json, destinations: list[Json]) -> list[str]:
     """Return the sources that were read completely, so that `find_problems` has found all their problems."""
     has_workers = not overview["workers_error"]
-    has_triggers = has_workers and not any(worker["state"] == "silent" for worker in overview["workers"])
+    has_triggers = has_workers and {worker["state"] for worker in overview["workers"]} - {"dead"} == {"alive"}
     sources = {
         "workers": has_workers,
         "triggers": has_triggers,
         "connections": has_triggers and not overview["destinations"]["error"],
+        "history": has_workers and not overview["history"]["error"],
         "outbox": not overview["outbox"]["error"],
         "in_doubt": overview["counts"]["in_doubt"] is not None,
         "dead_letter": overview["counts"]["dead_letter"] is not None,
@@ -163,12 +166,13 @@ def _health_problems(overview: Json) -> dict[str, Problem]:
     problems: dict[str, Problem] = {}
     for worker in (row for row in overview["workers"] if row["state"] == "alive"):
         for item in worker.get("problems") or ():
-            trigger, cause = item["trigger"], as_text(item["cause"]).rstrip(".")
+            trigger, cause = item["trigger"], as_text(" ".join(str(item["cause"]).split())).rstrip(".")
             key = f"health:{item['kind']}:{trigger or cause}"
             title = f"{short_name(trigger) or 'A worker'} {_HEALTH_TITLES.get(item['kind'], 'is stuck')}"
             since = worker["heard"] - item["seconds"] if item["seconds"] else None
             text = f"Worker {worker['name']} reports: {cause}."
-            problems.setdefault(key, Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since))
+            source = "history" if item["kind"] in ("history", "outbox") else None
+            problems.setdefault(key, Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since, source=source))
     return problems
 
 
@@ -183,7 +187,7 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
     elif reason == "history_unavailable":
         cause, since = (f" {outage.text}", outage.since) if outage else ("", None)
         text = f"Its history is not responding. It resumes automatically.{cause}"
-        yield Problem(key, "wrong", title, text, about=row_key, since=since)
+        yield Problem(key, "wrong", title, text, about=row_key, since=since, source="history")
     elif reason == "retry_failure":
         yield Problem(
             key, "wrong", title, "Its messages keep failing. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
@@ -245,8 +249,8 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
 
 def _outbox_problems(overview: Json) -> Iterator[Problem]:
     items = overview["outbox"]["items"]
-    if (error := overview["outbox"]["error"]) and not overview["history"]["error"]:
-        yield Problem("outbox", "wrong", "The outbox cannot be read", f"{error}.")
+    if error := overview["outbox"]["error"]:
+        yield Problem("outbox", "wrong", "The outbox cannot be read", f"{error}.", source="history")
     if refused := sum(backlog["refused"] for backlog in items):
         title, held = f"The broker refused {pluralize(refused, 'outbox message')}", sum(backlog["held"] for backlog in items)
         text = "Refused messages are kept until you retry or drop them."

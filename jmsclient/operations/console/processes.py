@@ -37,7 +37,7 @@ class WorkerProcesses:
 
     def from_heartbeats(self) -> dict[str, ProcessSnapshot]:
         """Return the latest heartbeat of each process. Raises HistoryUnavailableError."""
-        processes = [process for board in self._boards() for process in _read_heartbeats(board)]
+        processes = [process for board in self._boards() for process in read_heartbeats(board)]
         return {process.status["run"]: process for process in sorted(processes, key=lambda process: process.at)}
 
     def watch(self) -> None:
@@ -91,7 +91,7 @@ class WorkerProcesses:
         return [history.notices for history in self._deployment.histories().values() if history.notices is not None]
 
 
-def _read_heartbeats(board: NoticeBoard) -> Iterator[ProcessSnapshot]:
+def read_heartbeats(board: NoticeBoard) -> Iterator[ProcessSnapshot]:
     for notice in board.read(HEARTBEATS):
         try:
             heartbeat: HeartbeatRecord = json.loads(notice.text)

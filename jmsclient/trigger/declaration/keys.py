@@ -143,7 +143,8 @@ def _as_text(value: object, label: str, depth: int = 0) -> str:
         case list() | tuple() if value:
             return _list_as_text(value, label, depth + 1)
         case None | str() | bytes() | list() | tuple():
-            raise MessageFormatError(f"{label}: the key is missing or empty")
+            advice = "; if the XML has namespaces, write {*} before each name" if "xpath:" in label and "{" not in label else ""
+            raise MessageFormatError(f"{label}: the key is missing or empty{advice}")
     raise MessageFormatError(f"{label}: the key is a {type(value).__name__}; expected text, a finite number or a list of these")
 
 

@@ -40,7 +40,10 @@ function onOverview(overview) {
 	// A problem that is missing from the overview is resolved only if its source could be read.
 	const isResolved = ({ absent, source }) => absent === "resolved" || !source || overview.checked.includes(source);
 	const markAbsent = (problem) => ({ ...problem, absent: isResolved(problem) ? "resolved" : "not checked" });
-	page.problems = new Map([...previous].map(([key, problem]) => [key, markAbsent(problem)]));
+	// A history outage replaces the rows of its consequences, and a new error clears the resolved rows.
+	const hasNewError = overview.problems.some(({ key, level }) => level === "wrong" && !previous.has(key));
+	const stays = ([, { absent, source }]) => !(source === "history" && overview.history.error) && !(hasNewError && absent === "resolved");
+	page.problems = new Map([...previous].map(([key, problem]) => [key, markAbsent(problem)]).filter(stays));
 	for (const problem of overview.problems) {
 		const fresh = previous.has(problem.key) ? previous.get(problem.key).fresh : page.now !== null;
 		if (fresh && !previous.has(problem.key) && problem.level === "wrong") showStatus(`New: ${problem.title}.`);

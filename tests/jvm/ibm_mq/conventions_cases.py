@@ -177,6 +177,14 @@ def test_depth_is_curdepth_or_else_counted(request, monkeypatch, reported, depth
     assert core_of(connection).transport.queue_depth(Queue("ORDERS"), None).messages_current == depth
 
 
+def test_queue_of_another_manager_does_not_get_the_local_depth(connection, monkeypatch):
+    monkeypatch.setattr("jmsclient_jvm.profiles.ibm_mq.current_depth", lambda *_: 7)
+    profile = IbmMqProfile()
+    profile._is_direct, profile._factory = True, SimpleNamespace(getQueueManager=lambda: "QM1")
+    queues = [jpype.JClass("com.ibm.mq.jms.MQQueue")(f"queue://{name}/ORDERS") for name in ("", "QM1", "QM2")]
+    assert [profile.queue_depth(None, queue, None) for queue in queues] == [7, 7, None]
+
+
 def test_unknown_character_set_is_named_with_its_remedy(session):
     with pytest.raises(JmsClientError, match=r"^Java lacks the character set 1027; check that CCSID"):
         session.create_producer("queue:///ORDERS?CCSID=1027").send("text")

@@ -65,6 +65,7 @@ def test_commands_see_a_long_queue_or_say_that_they_do_not(session, queue, cli):
     assert ("may have more" in cli("browse", queue, "--selector", "n = 404")[2]) == is_partial
     assert ("searched part" in cli("dead-letters", "show", "none", "--queue", queue)[2]) == is_partial
     if is_partial:
+        assert "fit into its memory" in cli("browse", queue, "--count=1")[2]
         assert "at least" in cli("destinations", "stats", queue)[1]
         assert cli("dead-letters", "retry", "--reason=none", "--queue", queue)[0] == 1
         assert [cli("dead-letters", "drop", "--all", "--yes", "--queue", queue)[0] for _ in range(2)] == [1, 0]

@@ -1,0 +1,71 @@
+"""`jmsclient in-doubt decide --requeue`: moves messages from the history to a queue, without a worker.
+
+A message is claimed, sent, and only then completed, so an interruption loses nothing. It is sent like a requeued dead letter of
+that claim (TR-70), so a later worker does not skip it as a duplicate.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.errors import IllegalStateError
+from jmsclient.history.commands import DEAD_LETTERED, Claim, Complete, Decide, Park, split_frames
+from jmsclient.history.contract import DocumentHistory, ParkedMessage, new_token
+from jmsclient.jms.connection import Connection, core_of
+from jmsclient.jms.sending.outgoing import MessageIds
+from jmsclient.message.copies import faithful_copy
+from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN, ORIGIN_PROPERTIES, STREAM_SUBSCRIPTION
+from jmsclient.message.envelope import decode
+from jmsclient.trigger.declaration.joins import SET_SOURCE, members
+from jmsclient.trigger.state.parked_sends import outgoing_of
+
+
+def requeue(
+    history: DocumentHistory,
+    connection: Connection,
+    send: Callable[..., object],
+    to: Destination | None,
+    parked: ParkedMessage,
+    by: str,
+) -> str:
+    """Requeue a message or a join set's members, and describe the result. After a JmsClientError, the history still has it."""
+    key: dict[str, Any] = {"trigger": parked.trigger, "id": parked.id, "source": parked.source, "token": new_token()}
+    (entry,) = history.lookup_many(parked.trigger, [(parked.id, parked.source)])
+    if entry is None or (entry.decision, entry.attempt) != (parked.decision, parked.attempt):
+        raise IllegalStateError("it has just changed; repeat the command")
+    if entry.decision == "duplicate":
+        history.exchange([Complete(trigger=parked.trigger, id=parked.id, source=parked.source, token=entry.token)])
+        return "settled as a duplicate, and not requeued"
+    if entry.decision != "new" and outgoing_of(parked):
+        raise IllegalStateError("its handler has run; let a worker apply --send-again, or first decide --new or --duplicate")
+    core, is_set, copies = core_of(connection), parked.source == SET_SOURCE, []
+    added: dict[str, Any] = {**dict.fromkeys(ORIGIN_PROPERTIES), FAILED_RUN: key["token"], FAILED_AT: time.time()}
+    for content in map(decode, split_frames(parked.envelope) if is_set else [parked.envelope]):
+        # A sender can write any destination into the header. A join overwrites it, and otherwise the trigger's name must agree.
+        address = content.header("destination") or ""
+        name = address if is_set else parked.trigger
+        target = core.destination_settings.resolve(parse_destination(name)) if name.startswith("queue:") else None
+        if target is None or target.address != address or STREAM_SUBSCRIPTION in content.properties() or (to and not is_set):
+            target = to
+        if target is None:
+            raise IllegalStateError(
+                "it is from a topic or stream, or its trigger is not named after its queue; give --trigger and --to"
+            )
+        route = core.transport.check_queue(target, [content], core.clock.deadline(core.request_timeout))
+        copies.append((route, faithful_copy(content, route.address, MessageIds().next, added)))
+    _, claim = history.exchange([Decide(**key, by=by), Claim(**key, decided=True, lease=core.request_timeout * len(copies))])
+    if not claim.done:
+        raise IllegalStateError("a worker holds it, or its retry is not due; repeat the command later")
+    if is_set and len(members(claim.entry)) != len(copies):
+        raise IllegalStateError("a worker has just added to its set; stop the workers, and repeat the command")
+    try:
+        for route, copy in copies:
+            send(route, [copy])
+    except BaseException:
+        history.exchange([Park(**key, envelope=parked.envelope, reason=parked.reason or "abandoned")])
+        raise
+    history.exchange([Complete(**key, outcome=DEAD_LETTERED)])
+    return f"requeued on {' and '.join(display_name(route) for route, _ in copies)}"

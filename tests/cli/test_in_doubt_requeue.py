@@ -1,0 +1,114 @@
+"""`in-doubt list` shows all that only a worker would finish, and `decide --requeue` returns it to the broker."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from jmsclient import Message, Queue, ResourceAllocationError, Status, Worker, connect
+from jmsclient.cli.requeue import requeue
+from jmsclient.history import Join, open_history
+from jmsclient.history.commands import Complete, Outgoing
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.envelope import encode
+from jmsclient.trigger.state.parked_sends import with_outgoing
+from tests.support.cli import json_lines
+from tests.support.waiting import wait_until
+
+ORDERS, URL, HISTORY = "queue:///orders", "embedded:?store=store.db", ("--history", "sqlite:history.db")
+REQUEUE = ("in-doubt", "decide", "--all", "--requeue", "--yes", "--url", URL, *HISTORY)
+
+
+@pytest.fixture
+def store(jmsclient, monkeypatch):
+    monkeypatch.chdir(jmsclient.folder)
+    connect(URL).close()
+    with open_history(HISTORY[1]) as history:
+        yield history
+
+
+def content(key, destination=ORDERS):
+    headers = {"message_id": f"ID:{key}", "destination": destination, "persistent": True, "priority": 4, "timestamp": 1.0}
+    return PlainContent(kind=MessageKind.TEXT, body=key, properties={"uuid": key}, **headers)
+
+
+def park(store, key, trigger=ORDERS, envelope=None):
+    store.park(trigger, key, source="uuid", token=key, envelope=envelope or encode(content(key, trigger)), reason="abandoned")
+
+
+def waiting(queue):
+    with connect(URL) as connection:
+        return [message.text for message in connection.create_session().create_browser(queue)]
+
+
+def test_list_shows_decided_messages_open_joins_and_unsent_messages(jmsclient, store):
+    park(store, "decided")
+    store.decide(ORDERS, "decided", Status.NEW, "ada")
+    envelope = encode(content("a"))
+    store.exchange(
+        [Join(trigger="j", id="open", source="activation", token="t", place=ORDERS, member="a", envelope=envelope, needed=2)]
+    )
+    store.exchange([Complete(trigger=ORDERS, id="done", token="t", outgoing=[Outgoing(ORDERS, "", envelope)])])
+    hints = jmsclient("in-doubt", "list", *HISTORY).stderr
+    for kind in ("decided messages", "open joins", "unsent messages"):
+        assert f"{kind} that wait in the history for a worker: 1;" in hints
+    result = jmsclient("in-doubt", "list", "--all", "--format=json", *HISTORY)
+    assert [row["id"] for row in json_lines(result.stdout)] == ["open", "decided"]
+    assert "unsent messages" in result.stderr
+
+
+def test_requeued_messages_leave_the_history_and_a_later_worker_runs_them(jmsclient, store):
+    for key in ("parked", "new", "duplicate"):
+        park(store, key)
+    for key in ("new", "duplicate"):
+        store.decide(ORDERS, key, key, "ada")
+    assert (jmsclient(*REQUEUE, "--dry-run").returncode, waiting("orders")) == (0, [])
+    assert (jmsclient(*REQUEUE).returncode, waiting("orders")) == (0, ["parked", "new"])
+    assert jmsclient("in-doubt", "list", "--all", *HISTORY).stdout == "no In Doubt messages\n"
+    worker, handled = Worker(URL, history=store), []
+
+    @worker.trigger("orders")
+    def book(order: str):
+        handled.append(order)
+
+    with worker:
+        wait_until(lambda: handled == ["parked", "new"])
+
+
+def test_member_of_an_open_join_is_requeued_and_can_join_again(jmsclient, store):
+    worker, handled = Worker(URL, history=store), []
+
+    @worker.join(["orders", "payments"], "and", "order")
+    def ship(messages: list[Message]):
+        handled.extend(message.text for message in messages)
+
+    with worker, connect(URL) as connection:
+        connection.send("orders", "tea", properties={"order": "1"})
+        wait_until(lambda: list(store.scan_pending()))
+    assert (jmsclient(*REQUEUE).returncode, waiting("orders"), list(store.scan_pending())) == (0, ["tea"], [])
+    with worker, connect(URL) as connection:
+        wait_until(lambda: list(store.scan_pending()))
+        connection.send("payments", "paid", properties={"order": "1"})
+        wait_until(lambda: handled == ["tea", "paid"])
+
+
+@pytest.mark.parametrize(("trigger", "header"), [("topic:///prices", "topic:///prices"), (ORDERS, "queue:///payouts")])
+def test_message_without_a_proven_queue_needs_one_named(jmsclient, store, trigger, header):
+    park(store, "tea", trigger, encode(content("tea", header)))
+    for options in ((), ("--to", "topic:///prices")):
+        assert jmsclient(*REQUEUE, *options).returncode == 1
+        assert len(store.in_doubt()) == 1
+    assert (jmsclient(*REQUEUE, "--to", "rest").returncode, waiting("rest")) == (0, ["tea"])
+
+
+def test_message_with_unsent_messages_is_not_requeued(jmsclient, store):
+    park(store, "tea", envelope=with_outgoing(encode(content("tea")), "uuid", [(Queue("invoices"), content("invoice"))]))
+    assert "its handler has run" in jmsclient(*REQUEUE).stderr
+    assert (len(store.in_doubt()), waiting("orders")) == (1, [])
+
+
+def test_message_stays_parked_if_the_send_fails(store):
+    park(store, "tea")
+    (parked,) = store.in_doubt()
+    with connect(URL) as connection, pytest.raises(ResourceAllocationError):
+        requeue(store, connection, Mock(side_effect=ResourceAllocationError("full")), None, parked, "ada")
+    assert [(left.envelope, left.decision) for left in store.in_doubt()] == [(parked.envelope, None)]
