@@ -30,17 +30,19 @@ IN_EVERY_CI_RUN = ("embedded", "core", "openwire", "cluster")
 
 _RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
 _FORBIDDEN = "forbidden.Q"
-_ON_ARTEMIS = {"forbidden": _FORBIDDEN, "expiry": "ExpiryQueue", "small": "full.small"}
-_ON_CLASSIC = {"expiry": "ActiveMQ.DLQ", "small": "q.small"}
-# The other clients cannot tell such a queue from a plain one.
-_THROUGH_CORE = {kind: f"q.{kind}" for kind in ("exclusive", "limited", "purged", "waiting", "rebalancing")}
+_ON_ARTEMIS = {"forbidden": _FORBIDDEN, "expiry": "ExpiryQueue"}
+_ON_CLASSIC = {"expiry": "ActiveMQ.DLQ"}
+# The other clients cannot tell such a queue from a plain one. Over AMQP, a sender's credit lets it overfill a small queue.
+_THROUGH_CORE = {kind: f"q.{kind}" for kind in ("exclusive", "limited", "purged", "waiting", "rebalancing")} | {
+    "small": "full.small"
+}
 _SPECIAL_QUEUES = {
     Artemis.name: _ON_ARTEMIS,
     QpidJms.name: _ON_ARTEMIS,
     ArtemisCore.name: _ON_ARTEMIS | _THROUGH_CORE,
     ArtemisCluster.name: _ON_ARTEMIS | _THROUGH_CORE,
     Classic.name: _ON_CLASSIC,
-    ClassicOpenWire.name: _ON_CLASSIC | {"exclusive": "q.exclusive?vendor.consumer.exclusive=true"},
+    ClassicOpenWire.name: _ON_CLASSIC | {"exclusive": "q.exclusive?vendor.consumer.exclusive=true", "small": "q.small"},
     "ibm_mq": {"forbidden": _FORBIDDEN},
 }
 # Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.

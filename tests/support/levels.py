@@ -33,7 +33,7 @@ ON_EVERY_VARIANT = (
     "history/test_history_contract.py::*[redis-compact*",
     *(  # the scenes that depend on the cluster's routing, its size limits, its expiry address or its Redis history
         f"acceptance/test_scenes.py::*[cluster-{scene}*"
-        for scene in ("trickle", "suspended", "expired", "refused_send", "duplicates", "resolver", "kill_")
+        for scene in ("trickle", "suspended", "expired", "refused_send", "duplicates", "full_queue_only_slows_a_worker", "kill_")
     ),
 )
 """Patterns of tests that run on every variant, as the brokers' conformance classes do. `*` is the only wildcard."""
@@ -68,6 +68,7 @@ LONG_RUNS = (
     "scenarios/simulation/test_simulation.py::test_random_schedules_*00]",
     # The same checks through another API, client or provider, or with processes instead of threads
     *(f"acceptance/test_scenes.py::*[{name}-trickle*" for name in ("embedded", "core", "openwire")),
+    *(f"acceptance/test_scenes.py::*[openwire-{scene}*" for scene in ("expired_message_behind", "kill_in")),
     *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",

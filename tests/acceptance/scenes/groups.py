@@ -138,17 +138,16 @@ def queue_that_waits_for_consumers_gets_them(stage, **settings):
 @also_transacted
 @scene
 def groups_keep_their_order_on_a_rebalancing_queue(stage, **settings):
-    """A consumer that opened during the slow first message would get the rest of the group."""
+    """A consumer that opened during the slow first message could get the rest of its group."""
     queue, runs, events = stage.special_queue("rebalancing"), [], ["a0", "a1", "a2"]
 
     def apply(event: str):
-        time.sleep(4 * SEVERAL_POLLS * (event == "a0"))
+        time.sleep(5 * SEVERAL_POLLS * (event == "a0"))
         runs.append(event)
 
     with stage.worker(apply, queue, concurrency=4, **settings):
-        for event in events:
-            time.sleep(SEVERAL_POLLS)
-            send_groups(stage, [event], queue)
+        time.sleep(SEVERAL_POLLS)
+        send_groups(stage, events, queue)
         wait_for_runs(runs, len(events))
     expect("runs", runs, events)
 
