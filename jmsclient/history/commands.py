@@ -220,7 +220,7 @@ class Release(Command):
     """Gives up a claim."""
 
     to: State | None = None
-    """The new state. RETRYING plans a redelivery, and FAILED starts dead-lettering.
+    """The new state. RETRYING plans a redelivery, FAILED starts dead-lettering, and PROCESSING only records `reason`.
 
     None restores the state before the claim. Use it only if the handler never ran.
     """
@@ -229,8 +229,8 @@ class Release(Command):
     reason: str | None = None
 
     def __post_init__(self) -> None:
-        if self.to not in (None, State.RETRYING, State.FAILED):
-            raise ValueError(f"release to {self.to}: expected None, State.RETRYING or State.FAILED")
+        if self.to not in (None, State.PROCESSING, State.RETRYING, State.FAILED):
+            raise ValueError(f"release to {self.to}: expected None, State.PROCESSING, State.RETRYING or State.FAILED")
 
 
 @dataclass(kw_only=True, slots=True)

@@ -354,6 +354,19 @@ class Receiver(ABC):
         """
         return None
 
+    def provenance(self, arrival: Arrival) -> tuple[str, float | None] | None:
+        """Describe a transacted delivery, so that a trigger can prove that an unconfirmed commit was rolled back.
+
+        Args:
+            arrival: A delivery of this receiver.
+
+        Returns:
+            Text that identifies this very message in this source, and the seconds since it was requested from the broker. The
+            seconds are infinite if the receiver has lost the message, and None if the client may have redelivered it by itself.
+            The whole result is None if a sender may have chosen the message's id.
+        """
+        return None
+
     def drain(self, deadline: float | None) -> None:
         """Cancel all demand and wait until the sink has every message in transit. Nothing more arrives before `request`.
 

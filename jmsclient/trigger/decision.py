@@ -8,6 +8,7 @@ Rules: TR-28 to TR-34. `classify` implements the tables in TR-30.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import ClassVar, TypeAlias
 
 from jmsclient.errors import IllegalStateError
@@ -131,6 +132,11 @@ def classify(
 def was_rolled_back(entry: Entry | None) -> bool:
     """Return whether the broker rolled back the transaction of the run that left this entry."""
     return entry is not None and entry.reason == ROLLED_BACK
+
+
+def unconfirmed_commit(identity: str) -> str:
+    """Return the reason of a `processing` entry whose worker got no answer to the commit of the message with this identity."""
+    return f"commit_in_doubt {sha256(ascii(identity).encode()).hexdigest()[:32]}"
 
 
 def _classify_entry(entry: Entry, has_resolver: bool, run_abandoned: bool, body_hash: bytes | None) -> Decision:

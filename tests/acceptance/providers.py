@@ -54,6 +54,7 @@ EXCEPTIONS = {
         f"needs {description}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
         for kind, description in SPECIAL_QUEUES.items()
     },
+    "needs a client that can prove a rollback": set(PROVIDERS) - {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name},
     "needs a second node of a cluster": set(PROVIDERS) - {ArtemisCluster.name},
     # Over AMQP, Classic has no usable count, and Artemis does not always raise it when a connection breaks.
     "the message ran twice, because the provider did not count its delivery; give your workers a history": (

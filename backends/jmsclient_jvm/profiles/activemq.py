@@ -127,6 +127,7 @@ class ArtemisProfile(_ActiveMqProfile):
     """The profile for Artemis's core client, with URLs such as `artemis://host:61616`."""
 
     schemes = ("artemis",)
+    own_ids = r"ID:[-0-9a-f]{36}"
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
     overfetches_after_timeout = True
@@ -234,6 +235,7 @@ class OpenWireProfile(_ActiveMqProfile):
     """The profile for ActiveMQ Classic's OpenWire client, with URLs such as `openwire://host:61616`."""
 
     schemes = ("openwire",)
+    own_ids = r"ID:.+-\d+-\d+-\d+(:-?\d+){4}"
     packages = ("org.apache.activemq.ActiveMQ",)
     internal_properties = ("AMQ_SCHEDULED_", "scheduledJobId")
     error_destination = Queue("ActiveMQ.DLQ")

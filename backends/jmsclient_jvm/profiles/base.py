@@ -74,6 +74,8 @@ class Profile:
 
     The pair holds the session mode, and the dot-separated chain of Java methods to call on each message.
     """
+    own_ids: ClassVar[str | None] = None
+    """A pattern for the message ids that the provider itself assigns, or None if they cannot be told from a sender's."""
     tls_advice = "use the provider's TLS address"
     """How to turn TLS on."""
     timeout_advice = "check the broker's address, or raise request_timeout if Java starts slowly"

@@ -31,6 +31,7 @@ class WebLogicProfile(Profile):
 
     schemes = tuple(_PORTS)
     packages = ("weblogic.",)
+    own_ids = r"ID:\w?<[-\d.]+>"
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes to `_received`

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 import threading
 import time
 from collections.abc import Sequence
@@ -23,6 +25,8 @@ from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
 """The timeout of one poll if the session has several receivers. It is short because they share one thread."""
+_FROM_AMQP = ("JMS_AMQP_", "NATIVE_MESSAGE_ID")
+"""Prefixes of the properties that a broker adds to a message from an AMQP sender, which chooses its own ids."""
 SPREAD_INTERVAL = 0.01
 """Seconds between checks whether the other receivers of a pool have their consumers."""
 
@@ -34,6 +38,10 @@ class Transaction:
         self.slot = slot
         self.receivers: list[TransactedReceiver] = []
         self.lock = threading.Lock()  # guards `slot.work`
+        self.began_at = 0.0
+        """The monotonic time before the `receive` call that returned the transaction's first message."""
+        self.has_failed_commit = False
+        """Whether a commit has ever failed. A client may then redeliver from its own memory, even if the broker has committed."""
         self.active: TransactedReceiver | None = None
         """The receiver whose message is being processed.
 
@@ -71,6 +79,7 @@ class Transaction:
         try:
             self.slot.commit()
         except Exception:
+            self.has_failed_commit = True
             self.rollback()
             raise
         self.resume()
@@ -131,6 +140,19 @@ class TransactedReceiver(PollingReceiver):
         if not self._slot.is_closed and self._context.failure is None:
             self._transaction.settle(arrivals, outcome)
 
+    def provenance(self, arrival: Arrival) -> tuple[str, float | None] | None:
+        context, spec, content, transaction = self._context, self.spec, arrival.content, self._transaction
+        pattern, timestamp, properties = context.profile.own_ids, content.header("timestamp"), content.properties()
+        has_own_id = pattern and timestamp and re.fullmatch(pattern, content.message_id or "")
+        has_copies = spec.kind == "topic" or re.search("," if spec.name else "[,*>]", spec.destination.name)  # under one id
+        if not has_own_id or has_copies or context.prefetches or any(name.startswith(_FROM_AMQP) for name in properties):
+            return None
+        source = spec.destination.address, spec.kind, spec.name, spec.name and context.endpoint.client_id
+        identity = repr((*source, content.message_id, timestamp, properties.get("_AMQ_ORIG_MESSAGE_ID")))
+        if context.failure is not None or arrival.tag is not self._slot.work:
+            return identity, math.inf
+        return identity, None if transaction.has_failed_commit else time.monotonic() - transaction.began_at
+
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
         if not self._slot.is_sending or self._total_requested > self._total_served:  # a blocked send occupies the executor
@@ -182,6 +204,7 @@ class TransactedReceiver(PollingReceiver):
         received = self._decoder.receive(self.consumer, timeout)
         if received is not None:
             with transaction.lock:
+                transaction.began_at = now if slot.work.is_empty else transaction.began_at
                 slot.work.unsettled += 1
             transaction.active = self
             ties.received(received[0], time.monotonic())

@@ -287,6 +287,13 @@ class EntryChecks:
         assert entry is not None
         assert (entry.state, entry.reason) == (State.FAILED, None)
 
+    def test_release_to_processing_only_records_the_reason(self, history: DocumentHistory) -> None:
+        history.claim(TRIGGER, "1", token="a")
+        history.release(TRIGGER, "1", token="a", to=State.PROCESSING, reason="unconfirmed")
+        second = history.claim(TRIGGER, "1", token="b")
+        assert second.entry is not None
+        assert (second.claimed, second.entry.state, second.entry.reason) == (False, State.PROCESSING, "unconfirmed")
+
     def test_release_to_invalid_state_raises_value_error(self, history: DocumentHistory) -> None:
         with pytest.raises(ValueError, match=r"RETRYING or State\.FAILED"):
             history.release(TRIGGER, "1", token="a", to=State.COMPLETED)

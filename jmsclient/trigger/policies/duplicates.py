@@ -23,7 +23,18 @@ from jmsclient.history.entries import Abandon, Entry, Release, Reply, State
 from jmsclient.history.owner import is_dead
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
-from jmsclient.trigger.decision import AskResolver, Decision, Duplicate, InDoubt, InProgress, New, classify, was_rolled_back
+from jmsclient.trigger.decision import (
+    ROLLED_BACK,
+    AskResolver,
+    Decision,
+    Duplicate,
+    InDoubt,
+    InProgress,
+    New,
+    classify,
+    unconfirmed_commit,
+    was_rolled_back,
+)
 from jmsclient.trigger.declaration.joins import JoinSpec, SetContent
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId
 from jmsclient.trigger.delivery import ResolverRequest
@@ -53,6 +64,8 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 REDELIVERY_DELAY = 1.0
 """Seconds before an In Doubt message is redelivered under the policy `redeliver`."""
+PROOF_DELAY = 0.25
+"""Seconds for which a message waits if it has come back too early to prove a rollback."""
 SUSPECT_DELIVERY_COUNT = 3
 """The lowest delivery count of a message that may have killed two workers."""
 
@@ -144,11 +157,28 @@ class DuplicatePolicy:
             self._report_unseen(item)
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
+            if reply.entry is not None and (action := (yield from self._prove_rollback(item, reply.entry))):
+                return action
             self._count_abandoned(item, reply)
             # Another worker completed the parked message after the poll found it.
             if item.parked is not None and (reply.entry is None or reply.entry.state in (State.COMPLETED, State.JOINED)):
                 return Redeliver(TAKEN_ELSEWHERE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
+
+    def _prove_rollback(
+        self, item: WorkItem, entry: Entry
+    ) -> Generator[Any, Any, FinalAction | MarkCompleted | Redeliver | Defer | None]:
+        """Treat an unconfirmed commit as rolled back if its very message has come back (TR-37). Otherwise return None."""
+        if entry.state is not State.PROCESSING or not (provenance := item.arrival.receiver.provenance(item.arrival)):
+            return None
+        (identity, age), commands, declaration = provenance, self._context.commands, self._declaration
+        if entry.reason != unconfirmed_commit(identity) or age is None or (declaration.resolver and not entry.lease_alive):
+            return None
+        if age >= entry.updated:  # this delivery may be older than the one that was committed, so ask the broker again
+            return Defer(PROOF_DELAY) if entry.updated < PROOF_DELAY else Redeliver(RELEASE)
+        rollback = replace(commands.release(item, State.RETRYING, 0.0, ROLLED_BACK), token=entry.token)
+        yield QueryHistory(replace(commands.abandon(item, entry), lease=0.0) if declaration.resolver else rollback)
+        return (yield from self._claim_again(item, take_over=declaration.runs_abandoned))
 
     def _adopt_earlier_key(self, item: WorkItem) -> Generator[QueryHistory, Any, bool]:
         """If the history has an entry under the key from an earlier release, undo the claim, adopt that key and return True."""
@@ -357,6 +387,8 @@ class DuplicatePolicy:
                 f"was being handled by {item.entry.owner}, which has died; checking again in {DEAD_OWNER_DELAY:g} s",
             )
             until = DEAD_OWNER_DELAY
+        elif provenance := item.arrival.receiver.provenance(item.arrival):  # the owner may be about to record a failed commit
+            until = min(until, max(PROOF_DELAY, provenance[1] or 0.0))
         delay = min(until, self._declaration.options.in_progress_delay)
         self._emit("in_progress", item, DETAIL_LEVEL, f"is running elsewhere; checking again in {delay:.3g} s", delay=delay)
         return Defer(delay)

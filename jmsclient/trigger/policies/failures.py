@@ -30,7 +30,7 @@ from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.jms.sending.send_errors import is_backpressure
 from jmsclient.options import TRANSIENT_ERRORS
 from jmsclient.transport.contract import RETRY
-from jmsclient.trigger.decision import ROLLED_BACK
+from jmsclient.trigger.decision import ROLLED_BACK, unconfirmed_commit
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
 from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy, is_fault_of_a_member
@@ -291,9 +291,13 @@ class FailurePolicy:
         if isinstance(error, RolledBackError):
             return (yield from self._disposal.redeliver(item, error))
         if isinstance(error, TransactionInDoubtError):
-            text = f"may or may not be committed ({error}); another delivery will be In Doubt"
+            text = f"may or may not be committed ({error}); another delivery is In Doubt unless it proves a rollback"
             self._emit("commit_in_doubt", item, logging.ERROR, text, error=error)
             item.renew_at = None
+            # If the message is unsettled, the error came from the handler and concerns another transaction.
+            if item.is_taken and (provenance := item.arrival.receiver.provenance(item.arrival)):
+                reason = unconfirmed_commit(provenance[0])
+                yield from self._disposal.release(item, State.PROCESSING, lease=self._declaration.lease, reason=reason)
         else:
             self._emit(
                 "commit_rolled_back", item, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error

@@ -4,11 +4,12 @@ import os
 import signal
 import threading
 import time
+from unittest.mock import patch
 
 from jmsclient import Delivery, Session, Status
 from tests.acceptance import network
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, expect, numbers, wait_for_runs, wait_until
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 LEASE = 2
 """Seconds until the next worker may take over a killed worker's messages."""
@@ -220,6 +221,38 @@ def lost_connection_loses_and_repeats_no_output(stage, transacted=False):
     if not transacted:  # a transaction that was rolled back runs again
         expect("runs", sorted(runs), numbers(6))
     expect("parked", stage.parked(), [])
+
+
+@scene
+def message_that_returns_after_a_lost_commit_runs_again_in_order(stage):
+    stage.require_network()
+    if not stage.connection.capabilities.commit_takes_delivered:
+        raise NotApplicable("a client that can prove a rollback")
+    from jmsclient_jvm.slot import Slot
+
+    runs, has_proof, commit, is_sent = [], [], Slot.commit, threading.Event()
+
+    def lose_second_commit(slot):
+        if len(runs) == 2 and slot.work.has_sends and not has_proof:
+            network.cut()
+            has_proof.append(slot.context.profile.own_ids and not slot.context.prefetches)
+        commit(slot)
+
+    def book(order: str, delivery: Delivery):
+        is_sent.wait(TIMEOUT)
+        runs.append(order)
+        delivery.send(stage.output, order)
+
+    worker = stage.worker(book, transacted=True, history=stage.history_url, lease=2 * LEASE)
+    with patch.object(Slot, "commit", lose_second_commit), worker:
+        stage.send(*numbers(4))
+        stage.disconnect()
+        is_sent.set()
+        wait_until(lambda: len(runs) + len(stage.parked()) >= 5, TIMEOUT, message=lambda: f"Ran {runs}")
+        output = stage.texts(stage.output, 4 - len(stage.parked()))
+    if not has_proof[0]:
+        raise NotApplicable("a client that can prove a rollback")
+    expect("output and parked messages", (output, stage.parked()), (numbers(4), []))
 
 
 @scene

@@ -5,6 +5,7 @@ Like a networked broker, it counts every message that it sent over a lost link a
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -72,6 +73,8 @@ class SimulatedBroker(contract.Backend):
         """The number of each order's deliveries that reached a worker and were not released to other consumers."""
         self.unsafe_commits: list[str] = []
         """Describes each commit that would, on a Java client, consume a message which the worker has not accepted."""
+        self.has_own_ids = False
+        """Whether each sent message has a new id, so that its return can prove a rollback."""
         self.full_until = 0.0
         """The time until which a queue accepts only the first message of each batch that a worker sends."""
         self.stream = Stream()
@@ -229,6 +232,8 @@ class SimulatedReceiver(contract.Receiver):
         self._arrivals = broker.arrivals
         self._link = link
         self._sink = sink
+        self._spec = spec
+        self._requested_at = 0.0
         self._remote = session.open_receiver(spec, self, None)
         self.error_destination = self._remote.error_destination
 
@@ -236,7 +241,15 @@ class SimulatedReceiver(contract.Receiver):
     def unsettled(self) -> list[Arrival]:
         return [arrival for arrival in self._received if not arrival.settled]
 
+    def provenance(self, arrival: Arrival) -> tuple[str, float] | None:
+        if not self._broker.has_own_ids or self._spec.kind == "topic":
+            return None
+        age = math.inf if self._link.lost else SYSTEM_CLOCK.monotonic() - self._requested_at
+        return f"{self._spec.destination} {arrival.content.message_id}", age
+
     def request(self, count: int) -> None:
+        if not self.unsettled:
+            self._requested_at = SYSTEM_CLOCK.monotonic()
         self._link.post("request", lambda: self._remote.request(count), count)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:

@@ -39,6 +39,8 @@ class Deployment:
             capabilities = JAVA_CLIENT | {"max_unsettled": world.draw("sessions", 27, 100)}
         self.history = HistoryServer(world)
         self.broker = SimulatedBroker(world, capabilities, 8 if application.config.in_doubt == "redeliver" else -1)
+        config = application.config
+        self.broker.has_own_ids = config.java_client and config.transacted and config.message_ids == "uuid"
         register(SCHEME, self.broker)
         if application.config.subscription and not application.config.stream:
             self.broker.subscribe(application.sources[0], application.config.subscription, application.config.selector)

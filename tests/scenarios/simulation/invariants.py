@@ -317,6 +317,18 @@ def buffered_is_not_in_doubt(state: FinalState) -> Iterator[str]:
             yield f"{name} was only buffered, and came to be In Doubt"
 
 
+def returned_transaction_is_not_parked(state: FinalState) -> Iterator[str]:
+    """Check that a lost broker parks no transacted order whose return proves the rollback (TR-37)."""
+    config = state.config
+    if not state.deployment.broker.has_own_ids or not state.faults <= {"lose_broker"} or config.source != "queue":
+        return
+    if config.resolver or config.timeout or config.max_run_time or config.in_progress == "in_doubt":
+        return
+    for order in state.orders:
+        if order.name in state.deployment.history.ever_parked and order.sent == 1 and state.is_checked(order):
+            yield f"{order.name} was parked, although the broker delivered it again"
+
+
 def order_is_kept(state: FinalState) -> Iterator[str]:
     """Check that orders run in sequence if the settings guarantee it (TR-62, TR-71)."""
     position = state.application.runs.index
@@ -421,6 +433,7 @@ INVARIANTS = (
     only_failures_are_dead_letters,
     in_doubt_has_a_cause,
     buffered_is_not_in_doubt,
+    returned_transaction_is_not_parked,
     order_is_kept,
     batches_commit_in_order,
     rate_limit_holds,

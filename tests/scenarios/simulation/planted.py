@@ -64,6 +64,7 @@ PARKING = {"transacted": False, "in_doubt": "park"}
 RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 ON_THE_LOOP = {**RECORDING, "handler": "async", "on_loop": True}
+PROVING = {**SENDING, "transacted": True, "java_client": True, "history": True, "resolver": False, "points": ["commit"]}
 SLOW_PAIR = {**SERIAL, "concurrency": 2, "ordered": False, "prefetch": None, "transacted": False, "durations": [12]}
 ONE_BY_ONE = {"bursts": 3, "burst_size": 1, "burst_interval": 1.0}
 UNPREEMPTED = {"switching": 0.0}  # Preemption lets time pass, which can end a spin before it is detected.
@@ -288,6 +289,20 @@ PLANTED = {
         "if False",
         "rate_limit_holds",
         {**SERIAL, "micro_batch": 3, "handler": "async", "rate_limit": "1/s", "faults": [set_clock]},
+    ),
+    "returned-transaction-is-parked": PlantedFault(
+        "trigger.policies.failures:FailurePolicy._handle_failed_commit",
+        "if item.is_taken and",
+        "if False and",
+        "returned_transaction_is_not_parked",
+        {**PROVING, "faults": [lose_broker]},
+    ),
+    "repeat-proves-a-rollback": PlantedFault(
+        "trigger.policies.duplicates:DuplicatePolicy._prove_rollback",
+        "entry.reason != unconfirmed_commit(identity)",
+        "entry.reason is None",
+        "no_unpermitted_second_run",
+        {**PROVING, "faults": [cut_link, send_again]},
     ),
     "reconnect-doubts-buffered-messages": PlantedFault(
         "trigger.state.in_flight:UnseenMessages.lost",

@@ -7,6 +7,7 @@ else.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -108,7 +109,8 @@ class PolicyDriver:
             on_set_complete=lambda: self.steps.append("set completed"),
         )
         content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="1", properties=properties or {})
-        self.arrival = Arrival(None, None, content, delivery_count=count, persistent=True, size=1)  # type: ignore[arg-type]
+        receiver = SimpleNamespace(provenance=lambda arrival: None)
+        self.arrival = Arrival(receiver, None, content, delivery_count=count, persistent=True, size=1)  # type: ignore[arg-type]
         self.arrival.settled = committing  # a commit accepts the message first
         self.work = WorkItem(self.arrival, Message.received(content, count, None, self.arrival), "1", "uuid", "mine")
         self._handler, self._resolver, self._copy, self._stops = iter(handler), resolver, copy, stops

@@ -1,0 +1,63 @@
+"""A message whose commit was not confirmed runs again only if its return proves the rollback."""
+
+import math
+
+import pytest
+
+from jmsclient import Delivery, Status, Worker
+from jmsclient.errors import TransactionInDoubtError
+from jmsclient.history import open_history
+from jmsclient.testing import TestBroker
+from jmsclient.transport.contract import Receiver
+from jmsclient.trigger.execution.transaction import HandlerTransaction
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.rule("TR-37"), pytest.mark.slow]
+
+
+@pytest.fixture
+def run(monkeypatch, tmp_path):
+    """Lose the first commit. `returns` is the provenance of each later delivery. Return the runs and the parked reasons."""
+
+    def run(*returns, lease=600, **settings):
+        def lose_commit(self):
+            monkeypatch.setattr(HandlerTransaction, "_commit", commit)
+            self.transport_session.rollback(redelivery_delay=0, deadline=None)
+            raise TransactionInDoubtError("no answer")
+
+        def provenance(self, arrival):
+            return [("first", 0.0), *returns][deliveries.setdefault(arrival, len(deliveries))]
+
+        def book(delivery: Delivery):
+            runs.append((len(deliveries), delivery.rerun_after_rollback))
+
+        commit, deliveries, runs = HandlerTransaction._commit, {}, []
+        monkeypatch.setattr(HandlerTransaction, "_commit", lose_commit)
+        monkeypatch.setattr(Receiver, "provenance", provenance)
+        with open_history(f"sqlite:{tmp_path}/history.db") as history:
+            worker = Worker(history=history)
+            worker.trigger("orders", transacted=True, lease=lease, **settings)(book)
+            with TestBroker(worker) as broker:
+                broker.send("orders", "a")
+                wait_until(lambda: len(runs) > 1 or history.in_doubt())
+                return runs[1:], [parked.reason for parked in history.in_doubt()]
+
+    return run
+
+
+def test_fresh_return_runs_without_waiting_for_the_lease(run):
+    assert run(("first", 0.0)) == ([(2, True)], [])
+
+
+@pytest.mark.parametrize("age", [100.0, math.inf])
+def test_old_or_lost_copy_is_fetched_again_before_it_runs(run, age):
+    assert run(("first", age), ("first", 0.0)) == ([(3, True)], [])
+
+
+@pytest.mark.parametrize("provenance", [("repeat", 0.0), ("first", None), None])
+def test_message_without_proof_is_parked(run, provenance):
+    assert run(*[provenance] * 20, lease=1) == ([], ["abandoned"])
+
+
+def test_resolver_decides_without_waiting_for_the_lease(run):
+    assert run(("first", 0.0), resolver=lambda request: Status.IN_DOUBT) == ([], ["resolver"])
