@@ -48,7 +48,9 @@ def requeue(
         address = content.header("destination") or ""
         name = address if is_set else parked.trigger
         target = core.destination_settings.resolve(parse_destination(name)) if name.startswith("queue:") else None
-        if target is None or target.address != address or STREAM_SUBSCRIPTION in content.properties() or (to and not is_set):
+        wire = content.wire_details()
+        is_stream = STREAM_SUBSCRIPTION in content.properties() or (wire and "x-stream-offset" in wire.annotations)
+        if target is None or target.address != address or is_stream or (to and not is_set):
             target = to
         if target is None:
             raise IllegalStateError(

@@ -10,6 +10,7 @@ from jmsclient.history import Join, open_history
 from jmsclient.history.commands import Complete, Outgoing
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
+from jmsclient.message.wire import WireDetails
 from jmsclient.trigger.state.parked_sends import with_outgoing
 from tests.support.cli import json_lines
 from tests.support.waiting import wait_until
@@ -98,6 +99,13 @@ def test_message_without_a_proven_queue_needs_one_named(jmsclient, store, trigge
         assert jmsclient(*REQUEUE, *options).returncode == 1
         assert len(store.in_doubt()) == 1
     assert (jmsclient(*REQUEUE, "--to", "rest").returncode, waiting("rest")) == (0, ["tea"])
+
+
+def test_message_does_not_return_to_a_stream(jmsclient, store):
+    message = content("tea")
+    message.wire = WireDetails(annotations={"x-stream-offset": 7})
+    park(store, "tea", envelope=encode(message))
+    assert (jmsclient(*REQUEUE).returncode, len(store.in_doubt())) == (1, 1)
 
 
 def test_message_with_unsent_messages_is_not_requeued(jmsclient, store):
