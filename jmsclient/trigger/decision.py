@@ -16,6 +16,8 @@ from jmsclient.history.entries import VERSION, Entry, State, Status
 
 ROLLED_BACK = "commit_rolled_back"
 """The reason of a `retrying` entry whose handler ran in a transaction that the broker rolled back."""
+PAUSED = "commit_paused"
+"""The reason that replaces `ROLLED_BACK` if publishing was paused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +133,7 @@ def classify(
 
 def was_rolled_back(entry: Entry | None) -> bool:
     """Return whether the broker rolled back the transaction of the run that left this entry."""
-    return entry is not None and entry.reason == ROLLED_BACK
+    return entry is not None and entry.reason in (ROLLED_BACK, PAUSED)
 
 
 def unconfirmed_commit(identity: str) -> str:

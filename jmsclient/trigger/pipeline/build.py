@@ -85,7 +85,9 @@ def build_pipeline(
     executor = _build_executor(context, source, publisher, waker)
     sends = PendingSends(declaration, publisher.queue, waker.wake)
     dead_letters = DeadLetterSender(declaration.name, context.clock, publisher.dead_letter, waker.wake)
-    in_flight = InFlight(declaration, source.unseen, lane_group.duplicate_waiters, lane_group.failure_streak)
+    in_flight = InFlight(
+        declaration, source.unseen, lane_group.duplicate_waiters, lane_group.failure_streak, lane_group.paused_counts
+    )
     settlements = Settlements(
         context,
         in_flight,

@@ -29,7 +29,7 @@ from jmsclient.trigger.pipeline.leases import Leases
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.in_flight import InFlight, counted_id
 from jmsclient.trigger.state.settlements import Settlements
 from jmsclient.trigger.state.work_item import WorkItem, body_hash, history_id, is_usable_id
 
@@ -97,6 +97,8 @@ class ClaimBatcher:
         source, count, hashed, has_id_from = None, 0, False, self._id_from is not None
         build_message, new_token, keeps_origin = Message.received, self._new_token, self._declaration.reads_dead_letters
         for arrival in arrivals:
+            if arrival.delivery_count > 1 and (counts := self._in_flight.paused_counts):
+                arrival.delivery_count = counts.get(counted_id(arrival), arrival.delivery_count)
             content, delivery_count = arrival.content, arrival.delivery_count
             message = build_message(content, delivery_count, _refuse_acknowledge, arrival, keeps_origin)
             if content.is_incomplete or arrival.expires_at is EXPIRED:

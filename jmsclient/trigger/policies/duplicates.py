@@ -24,6 +24,7 @@ from jmsclient.history.owner import is_dead
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY, Arrival
 from jmsclient.trigger.decision import (
+    PAUSED,
     ROLLED_BACK,
     AskResolver,
     Decision,
@@ -339,7 +340,7 @@ class DuplicatePolicy:
         if (
             count > self.max_deliveries
             and item.parked is None
-            and not (self._is_unstarted(item) or self._may_be_first_delivery(item))
+            and not (self._is_unstarted(item) or self._may_be_first_delivery(item) or (item.entry and item.entry.reason == PAUSED))
         ):
             self._emit(
                 "delivery_limit", item, logging.ERROR, f"was delivered {count} times, which exceeds the delivery limit: not run"

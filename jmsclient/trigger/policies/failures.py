@@ -14,6 +14,7 @@ from json import JSONDecodeError
 
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.errors import (
+    DestinationPausedError,
     IllegalStateError,
     MessageFormatError,
     RequestTimeoutError,
@@ -30,9 +31,9 @@ from jmsclient.jms.receiving.failure_tracker import delay_after_failures
 from jmsclient.jms.sending.send_errors import is_backpressure
 from jmsclient.options import TRANSIENT_ERRORS
 from jmsclient.transport.contract import RETRY
-from jmsclient.trigger.decision import ROLLED_BACK, unconfirmed_commit
+from jmsclient.trigger.decision import PAUSED, ROLLED_BACK, unconfirmed_commit
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
-from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
+from jmsclient.trigger.policies.disposal import IN_DOUBT, SEND_RETRY_DELAY, Disposal
 from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy, is_fault_of_a_member
 from jmsclient.trigger.policies.sends import SendPolicy
 from jmsclient.trigger.state.call_record import ABANDONED
@@ -64,6 +65,7 @@ class FailurePolicy:
     def handler_failed(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Choose and run the policy for a call whose handler raised, or whose sends or commit failed."""
         declaration = self._declaration
+        self._in_flight.count_failure(item.arrival, is_paused=declaration.transacted and _is_paused(error))
         steps: PolicySteps
         if item.call.shares_transaction and is_fault_of_a_member(item.call):
             steps = self.history_policy.batch_rolled_back(item, error, redeliverable=self._is_redeliverable(item))
@@ -302,11 +304,16 @@ class FailurePolicy:
             self._emit(
                 "commit_rolled_back", item, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error
             )
-            yield from self._disposal.release(item, State.RETRYING, reason=ROLLED_BACK)
+            yield from self._disposal.release(item, State.RETRYING, reason=PAUSED if _is_paused(error) else ROLLED_BACK)
             if is_backpressure(error):  # the broker redelivers at once, which would use up the delivery limit
-                yield Wait(delay_after_failures(max(item.arrival.delivery_count, 1) + 1), interruptible=True)
+                delay = delay_after_failures(max(item.arrival.delivery_count, item.attempt) + 1)
+                yield Wait(max(delay, SEND_RETRY_DELAY) if _is_paused(error) else delay, interruptible=True)
         # The message is settled only if the commit had begun.
         return FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
+
+
+def _is_paused(error: BaseException) -> bool:
+    return isinstance(error, TransactionRolledBackError) and isinstance(error.__cause__, DestinationPausedError)
 
 
 def _is_invalid_body_error(error: BaseException) -> bool:

@@ -47,7 +47,7 @@ class UnseenMessages:
             self.returned(arrivals)
         if self._history is not None:
             self._last_loss = self._history.lost_at(self._trigger)
-            self._ids = frozenset(_counted_id(arrival) for arrival in arrivals if arrival.delivery_count == 1)
+            self._ids = frozenset(counted_id(arrival) for arrival in arrivals if arrival.delivery_count == 1)
 
     def returned(self, arrivals: Sequence[Arrival]) -> None:
         """Remember unseen messages whose return the broker counts as a delivery."""
@@ -55,12 +55,12 @@ class UnseenMessages:
             self.next_counts.clear()
         for arrival in arrivals:
             # An earlier return may explain a higher count.
-            if (message_id := _counted_id(arrival)) is not None and (self.take(arrival) or arrival.delivery_count == 1):
+            if (message_id := counted_id(arrival)) is not None and (self.take(arrival) or arrival.delivery_count == 1):
                 self.next_counts[message_id] = arrival.delivery_count + 1
 
     def take(self, arrival: Arrival) -> bool:
         """Forget the message, and return whether all its earlier deliveries ended unseen in this lane's buffer."""
-        return bool(self.next_counts) and self.next_counts.pop(_counted_id(arrival), None) == arrival.delivery_count
+        return bool(self.next_counts) and self.next_counts.pop(counted_id(arrival), None) == arrival.delivery_count
 
     def explains(self, arrival: Arrival) -> bool:
         """Return whether a message without an entry is New, although the history may have lost entries.
@@ -69,12 +69,12 @@ class UnseenMessages:
         """
         if self._history is not None and self.take(arrival):
             return True
-        if self._history is None or arrival.delivery_count != 2 or (key := _counted_id(arrival)) is None or key not in self._ids:
+        if self._history is None or arrival.delivery_count != 2 or (key := counted_id(arrival)) is None or key not in self._ids:
             return False
         return self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
 
 
-def _counted_id(arrival: Arrival) -> str | None:
+def counted_id(arrival: Arrival) -> str | None:
     """Return a key from the message's id and body, if the id is usable and the delivery count is exact. Ids may be reused."""
     with suppress(MessageFormatError):
         if not arrival.count_derived and (message_id := arrival.content.message_id) and is_usable_id(message_id):
@@ -90,6 +90,7 @@ class InFlight:
         unseen: The messages that no handler had seen when the connection was lost.
         duplicate_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
         failure_streak: The messages that have failed in a row in any lane.
+        paused_counts: For all lanes, the delivery counts that replace the broker's after a publishing pause.
     """
 
     def __init__(
@@ -98,7 +99,9 @@ class InFlight:
         unseen: UnseenMessages,
         duplicate_waiters: DuplicateWaiters,
         failure_streak: FailureStreak | None = None,
+        paused_counts: dict[str | None, int] | None = None,
     ) -> None:
+        self.paused_counts = {} if paused_counts is None else paused_counts
         self.failure_streak = failure_streak or FailureStreak()
         self.unseen = unseen
         self.failures = FailureTracker()
@@ -116,6 +119,13 @@ class InFlight:
     def order_by(self, name: str) -> None:
         """Order the messages by this property from now on, although the trigger has no `order_by`."""
         self.order_key, self.key_of = name, order_key_function(name, 0)
+
+    def count_failure(self, arrival: Arrival, *, is_paused: bool) -> None:
+        """Set the message's next delivery count, so that it leaves out the commits that a pause has refused (TR-58)."""
+        if (is_paused or self.paused_counts) and (key := counted_id(arrival)) and (is_paused or key in self.paused_counts):
+            if len(self.paused_counts) > MAX_UNSEEN:
+                self.paused_counts.clear()
+            self.paused_counts[key] = arrival.delivery_count + (not is_paused)
 
     def track(self, item: WorkItem) -> None:
         """Add the message to the running messages."""

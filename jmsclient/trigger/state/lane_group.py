@@ -147,6 +147,7 @@ class LaneGroup:
     """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
+    paused_counts: dict[str | None, int] = field(default_factory=dict)
     overlap_warning: threading.Lock = field(default_factory=threading.Lock)
     """The lane that warns of overlapping message groups acquires this lock and keeps it, so that the trigger warns once."""
     history_calls: SharedHistoryCalls | None = None
