@@ -1,8 +1,9 @@
-"""A worker on Artemis's Java client, against Spring's DefaultMessageListenerContainer on the same client.
+"""A worker on a Java client, against Spring's DefaultMessageListenerContainer on the same client.
 
 Each run starts a new worker with 16 handlers on a queue full of persistent JSON orders, usually of 300 bytes. A proxy delays the
 broker's responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it
-received. Run as a program, this file is our worker. Needs Linux.
+received. Its client's prefetch is off, as on IBM MQ, unless the line says "with prefetch". Classic confirms each send, as IBM MQ
+does. Run as a program, this file is our worker. Needs Linux.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import time
 from contextlib import ExitStack, suppress
 from functools import cache, partial
 from pathlib import Path
+from urllib.parse import quote
 
 from artemis_setup import BenchArtemis, new_queue
 from bench_frameworks import order, program, wait
@@ -27,7 +29,7 @@ from bench_trigger import flushed, redis_port
 
 import jmsclient
 from jmsclient.history import open_history
-from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, ClassicOpenWire, fetch
 from tests.support.brokers.launching import NotAvailable, compiled
 
 JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
@@ -42,7 +44,12 @@ TARGETS = {
     "16 sessions,": {(5, "wait"): None, (5, "send"): None},
 }
 """The ratio to reach for each kind of trigger, by the delay in milliseconds and the handler."""
-SETTINGS = {"transacted": {"transacted": True}, "200 groups,": {"order_by": True}, "16 sessions,": {"prefetch": CONCURRENCY}}
+SETTINGS = {
+    "transacted": {"transacted": True},
+    "200 groups,": {"order_by": True},
+    "16 sessions,": {"prefetch": CONCURRENCY},
+    "64": {"concurrency": 64},
+}
 _resources = ExitStack()
 atexit.register(_resources.close)
 
@@ -64,20 +71,64 @@ def broker() -> BenchArtemis:
     return server
 
 
+class BenchClassic(ClassicOpenWire):
+    """A Classic with the default JIT compilers."""
+
+    def environment(self) -> dict[str, str]:
+        return {**super().environment(), "BROKER_SCHEME": "auto", "BROKER_OPTIONS": "?transport.transformer=jms"}
+
+    def command(self) -> list[str]:
+        java, *arguments = super().command()
+        return [java, "-Xmx2G", *(word for word in arguments if not word.startswith(("-Xm", "-XX:")))]
+
+    @property
+    def url(self) -> str:
+        return f"amqp://{self.user}:{self.password}@127.0.0.1:{self.port}"
+
+
 @cache
-def delayed_port(milliseconds: int) -> int:
-    proxy = _resources.enter_context(program("delaying_proxy.py", milliseconds, broker().port, stdout=subprocess.PIPE))
+def classic() -> BenchClassic:
+    """Start a broker whose journal is in memory, so that it does not wait for the disk."""
+    if sys.platform != "linux":
+        raise BenchmarkSkipped("needs Linux")
+    server = BenchClassic(Path(_resources.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))))
+    server.user = server.password = "bench"
+    try:
+        server.prepare()
+    except NotAvailable as reason:
+        raise BenchmarkSkipped(f"ActiveMQ Classic cannot be started here: {reason}") from reason
+    _resources.callback(server.kill)
+    server.start()
+    return server
+
+
+@cache
+def delayed_port(milliseconds: int, port: int) -> int:
+    proxy = _resources.enter_context(program("delaying_proxy.py", milliseconds, port, stdout=subprocess.PIPE))
     return int(proxy.stdout.readline())
 
 
-def start_worker(stack: ExitStack, kind: str, port: int, queue: str, handler: str, tally: Path, log) -> subprocess.Popen:
-    arguments = [str(value) for value in (port, redis_port(), queue, handler, CONCURRENCY, tally)]
+def url_of(contender: str, kind: str, port: int) -> str:
+    address = f"127.0.0.1:{port}"
+    if kind == "Classic" and contender == "spring":
+        return f"tcp://{address}?jms.prefetchPolicy.all=0&jms.alwaysSyncSend=true&jms.userName=bench&jms.password=bench&jms.watchTopicAdvisories=false"
+    if kind == "Classic":
+        return f"openwire://bench:bench@{address}?set.alwaysSyncSend=true&classpath={quote(classic().classpath)}"
+    if contender.startswith("spring"):
+        return f"tcp://{address}" + ("?consumerWindowSize=0" if contender == "spring" else "")
+    return f"amqp://{address}" if kind == "AMQP" else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}"
+
+
+def start_worker(
+    stack: ExitStack, contender: str, kind: str, port: int, queue: str, handler: str, tally: Path, log
+) -> subprocess.Popen:
     try:
-        if kind == "spring":
+        arguments = [str(value) for value in (url_of(contender, kind, port), redis_port(), queue, handler, CONCURRENCY, tally)]
+        if contender.startswith("spring"):
             classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker-6.2.5")
             command = ["java", "-cp", classpath, "SpringWorker", *arguments]
         else:
-            command = [sys.executable, __file__, kind, str(fetch(ARTEMIS_CLIENT)), *arguments]
+            command = [sys.executable, __file__, kind, *arguments]
     except NotAvailable as reason:
         raise BenchmarkSkipped(str(reason)) from reason
     process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
@@ -91,9 +142,15 @@ def discard(connection: jmsclient.Connection, queue: str) -> None:
         connection.administration.drain(queue)
 
 
+def consume(connection: jmsclient.Connection, queue: str) -> None:
+    with connection.create_session(jmsclient.AcknowledgeMode.DUPS_OK) as session, session.create_consumer(queue) as consumer:
+        while consumer.receive(0.5):
+            pass
+
+
 def orders(kind: str, size: Size) -> list[jmsclient.Message]:
     is_large, messages = kind == "30 kB orders,", []
-    for number in range(max(2000, size.messages // (5 if is_large else 2))):
+    for number in range(max(2000, size.messages // (5 if is_large or kind == "Classic" else 2))):
         body = order(number) | ({"note": "x" * 29_750} if is_large else {})
         group = {"JMSXGroupID": f"customer-{number % 200}"} if kind == "200 groups," else {}
         messages.append(jmsclient.Message(json.dumps(body), properties={"uuid": str(number), **group}))
@@ -102,19 +159,20 @@ def orders(kind: str, size: Size) -> list[jmsclient.Message]:
 
 def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
     """Measure one new worker after a warm-up, and stop before its queue runs empty."""
-    port, queue, texts = delayed_port(milliseconds), new_queue(), orders(kind, size)
+    server = classic() if kind == "Classic" else broker()
+    port, queue, texts = delayed_port(milliseconds, server.port), new_queue(), orders(kind, size)
     count = len(texts)
     flushed()
     with open_history(f"redis://127.0.0.1:{redis_port()}") as history:
         history.trust()
     with ExitStack() as stack:
-        connection = stack.enter_context(jmsclient.connect(broker().url))
+        connection = stack.enter_context(jmsclient.connect(server.url))
         for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
-            stack.callback(discard, connection, name)
+            stack.callback(consume if kind == "Classic" else discard, connection, name)
         connection.create_session().create_producer(queue).send_many(texts)
         tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
         tally.write_bytes(bytes(count))
-        worker = start_worker(stack, contender, port, queue, handler, tally, stack.enter_context(log.open("wb")))
+        worker = start_worker(stack, contender, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
 
         def handled() -> int:
             return tally.read_bytes().count(1)
@@ -140,10 +198,28 @@ RATIOS = tuple(
     for kind, targets in TARGETS.items()
     for (delay, handler), target in targets.items()
 )
+RATIOS += tuple(
+    Ratio(
+        name=f"Artemis 5 ms away: {kind} handlers {'wait 5 ms' if handler == 'wait' else 'send'}, to Spring JMS with prefetch",
+        ours=partial(rate, kind, kind, 5, handler),
+        theirs=partial(rate, "spring with prefetch", kind, 5, handler),
+        pairs=3,
+    )
+    for kind, handler in (("plain", "wait"), ("plain", "send"), ("64", "send"), ("AMQP", "wait"), ("AMQP", "send"))
+)
+RATIOS += (
+    Ratio(
+        name="Classic 5 ms away, Java client: handlers send, and each send is confirmed, to Spring JMS",
+        ours=partial(rate, "plain", "Classic", 5, "send"),
+        theirs=partial(rate, "spring", "Classic", 5, "send"),
+        target=0.8,
+        pairs=3,
+    ),
+)
 
 
-def work(kind: str, jars: str, port: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
-    worker = jmsclient.Worker(f"artemis://127.0.0.1:{port}?classpath={jars}", history=f"redis://127.0.0.1:{redis}")
+def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
+    worker = jmsclient.Worker(url, history=f"redis://127.0.0.1:{redis}")
     tally, waits = mmap.mmap(os.open(file, os.O_RDWR), 0), handler == "wait"
 
     def finish(order: dict, delivery: jmsclient.Delivery) -> None:
@@ -161,7 +237,7 @@ def work(kind: str, jars: str, port: str, redis: str, queue: str, handler: str, 
             await asyncio.sleep(0.005)
         finish(order, delivery)
 
-    worker.trigger(queue, concurrency=int(concurrency), **SETTINGS.get(kind, {}))(book_async if kind == "async" else book)
+    worker.trigger(queue, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(book_async if kind == "async" else book)
     worker.run()
 
 

@@ -16,7 +16,8 @@ import redis.clients.jedis.params.SetParams;
 /**
  * The peer of bench_spring.py: Spring's listener container, with a transacted session per thread and duplicate detection in Redis.
  *
- * <p>Arguments: the broker's port, Redis's port, the queue, the handler ("wait" or "send"), the concurrency and the tally file.
+ * <p>Arguments: the broker's URL, Redis's port, the queue, the handler ("wait" or "send"), the concurrency and the tally file.
+ * A URL with `jms.` options selects ActiveMQ Classic's client.
  */
 public final class SpringWorker implements SessionAwareMessageListener<TextMessage> {
     private final ThreadLocal<MessageProducer> producers = new ThreadLocal<>();
@@ -55,10 +56,10 @@ public final class SpringWorker implements SessionAwareMessageListener<TextMessa
         FileChannel file = new RandomAccessFile(arguments[5], "rw").getChannel();
         MappedByteBuffer tally = file.map(FileChannel.MapMode.READ_WRITE, 0, file.size());
 
-        // Prefetch is off on both sides, because IBM MQ never reads persistent messages ahead.
-        String url = "tcp://127.0.0.1:" + arguments[0] + "?consumerWindowSize=0";
+        String url = arguments[0];
         DefaultMessageListenerContainer container = new DefaultMessageListenerContainer();
-        container.setConnectionFactory(new ActiveMQConnectionFactory(url));
+        container.setConnectionFactory(
+            url.contains("jms.") ? new org.apache.activemq.ActiveMQConnectionFactory(url) : new ActiveMQConnectionFactory(url));
         container.setDestinationName(arguments[2]);
         container.setSessionTransacted(true);
         container.setConcurrentConsumers(concurrency);

@@ -7,6 +7,7 @@
   <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.40.0</version></dependency>
   <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>6.2.5</version></dependency>
   <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.2.5</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>6.1.7</version></dependency>
   <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version></dependency>
  </dependencies>
 </project>
