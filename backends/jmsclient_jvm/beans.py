@@ -56,6 +56,7 @@ def set_property(bean: Any, name: str, text: str) -> None:
     if not setters:
         similar = get_close_matches(f"set{name.lower()}", [method for method in methods if method.startswith("set")], 1)
         advice = f"did you mean {methods[similar[0]][3:]}?" if similar else "see the setters in the vendor's documentation"
+        advice += "; artemis:// needs a client from 2.19.1" if name == "brokerURL" else ""
         raise ConfigurationError(f"{owner} has no property {name!r}; {advice}")
     if "string" in setters and text.lower() not in ("true", "false", "yes", "no"):
         setters.pop("boolean", None)  # if the setter also takes text, a value such as `1` may not mean a boolean

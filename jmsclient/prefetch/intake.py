@@ -614,8 +614,8 @@ class Intake:
 
     @property
     def has_session_per_message(self) -> bool:
-        """Whether the current receiver is a Java client's, and can roll one message back while it holds others."""
-        return getattr(self._current_receiver, "has_session_per_message", False)
+        """The current receiver's value of `Receiver.has_session_per_message`."""
+        return (receiver := self._current_receiver) is not None and receiver.has_session_per_message
 
     @property
     def keeps_groups(self) -> bool:

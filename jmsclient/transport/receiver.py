@@ -256,6 +256,11 @@ class Receiver(ABC):
         return False
 
     @property
+    def has_session_per_message(self) -> bool:
+        """Whether each release counts as a delivery, but a single message can be released and fetched again while others stay."""
+        return False
+
+    @property
     def fills_batches(self) -> bool:
         """Whether a whole batch can arrive before its first message is settled."""
         return True

@@ -29,6 +29,7 @@ VARIANTS = {
 """Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
 
 ON_EVERY_VARIANT = (
+    "acceptance/test_scenes.py::*[cluster-full_queue_only_slows_a_worker*",
     "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
     "history/test_history_contract.py::*[redis-compact*",
     *(  # the scenes that depend on the cluster's routing, its size limits, its expiry address or its Redis history
@@ -70,6 +71,7 @@ LONG_RUNS = (
     *(f"acceptance/test_scenes.py::*[{name}-trickle*" for name in ("embedded", "core", "openwire")),
     *(f"acceptance/test_scenes.py::*[openwire-{scene}*" for scene in ("expired_message_behind", "kill_in")),
     *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
+    *(f"acceptance/test_scenes.py::*-full_queue_{scene}*" for scene in ("ends_a_send", "gets_each", "only_slows_a_producer")),
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",
     "cli/test_dead_letters_on_brokers.py::*[artemis]",

@@ -78,7 +78,7 @@ class Profile:
     """A pattern for the message ids that the provider itself assigns, or None if they cannot be told from a sender's."""
     tls_advice = "use the provider's TLS address"
     """How to turn TLS on."""
-    timeout_advice = "check the broker's address, or raise request_timeout if Java starts slowly"
+    timeout_advice = "check the broker's address, or raise request_timeout (--request-timeout for a command) if Java starts slowly"
     """The advice that ends the error if the client does not connect in time."""
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:

@@ -6,17 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from jmsclient import Delivery, Message, SendError, Session, connect
 from jmsclient.outbox.relay import LEASE
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_for_runs, wait_until
+from tests.acceptance.stage import TIMEOUT, expect, numbers, wait_for_runs, wait_until
 
 COUNT, SIZE = 30, 5000
 LINES = [number.ljust(SIZE) for number in numbers(COUNT)]
-
-
-def small_queue(stage):
-    queue = stage.special_queue("small")
-    if not stage.connection.capabilities.commit_takes_delivered:
-        raise NotApplicable("a worker on a Java client")
-    return queue
 
 
 def expect_lines(stage, queue):
@@ -25,7 +18,7 @@ def expect_lines(stage, queue):
 
 
 def expect_split_file(stage, **settings):
-    queue, runs, lines = small_queue(stage), [], []
+    queue, runs, lines = stage.special_queue("small"), [], []
 
     def split(file: str, delivery: Delivery):
         runs.append(file)
@@ -57,7 +50,7 @@ def full_queue_only_slows_the_outbox(stage):
 
 @scene
 def full_queue_only_slows_a_producer(stage):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
     with stage.connection.create_session() as session, ThreadPoolExecutor(1) as thread:
         ids = thread.submit(session.create_producer(queue).send_many, LINES)
         expect("ids", [message.message_id for message in stage.receive(queue, COUNT)], ids.result(TIMEOUT))
@@ -66,7 +59,7 @@ def full_queue_only_slows_a_producer(stage):
 
 @scene
 def full_queue_only_slows_a_requeue(stage):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
     with stage.connection.create_session() as session, ThreadPoolExecutor(1) as thread:
         session.create_producer(stage.failed).send_many(map(Message, LINES))
         requeue = thread.submit(stage.cli, "dead-letters", "retry", "--all", "--queue", stage.failed, "--to", queue)
@@ -77,7 +70,7 @@ def full_queue_only_slows_a_requeue(stage):
 @also_transacted
 @scene
 def full_queue_is_reported_and_a_stop_needs_no_decision(stage, **settings):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
 
     def book(order: str, delivery: Delivery):
         delivery.send(queue, order.ljust(SIZE))
@@ -95,7 +88,7 @@ def full_queue_is_reported_and_a_stop_needs_no_decision(stage, **settings):
 
 @scene
 def full_queue_ends_a_send_with_its_confirmed_and_unsent_ids(stage):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
     with connect(stage.url, request_timeout=4) as connection:
         session = connection.create_session()
         try:
@@ -112,7 +105,7 @@ def full_queue_ends_a_send_with_its_confirmed_and_unsent_ids(stage):
 
 @scene
 def full_queue_gets_each_message_once_from_two_relays(stage):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
 
     def split(file: str, delivery: Delivery):
         for line in LINES:
@@ -126,7 +119,7 @@ def full_queue_gets_each_message_once_from_two_relays(stage):
 
 @scene
 def full_queue_gets_nothing_of_a_transaction_that_exceeds_it(stage):
-    queue = small_queue(stage)
+    queue = stage.special_queue("small")
 
     def split(file: str, transaction: Session):
         transaction.create_producer(queue).send_many(LINES)
