@@ -41,10 +41,12 @@ class Result:
     dead_lettered: int
     paused: float
     resumed: float
+    out_of_order: int | None = None
+    """None if the scene's triggers promise no order."""
 
     @property
     def clean(self) -> bool:
-        return not (self.lost or self.run_twice or self.in_doubt or self.dead_lettered)
+        return not (self.lost or self.run_twice or self.in_doubt or self.dead_lettered or self.out_of_order)
 
 
 class Chain:

@@ -14,6 +14,8 @@ import redis
 import jmsclient
 from tests.scenarios.chaos import postgresql
 from tests.scenarios.chaos.chain import Chain, Result
+from tests.scenarios.chaos.java_chain import JavaChain
+from tests.scenarios.chaos.java_pairs import CorePair, OpenWirePair, kill_and_fail_back
 from tests.scenarios.chaos.transaction_chain import TransactionChain
 from tests.support.brokers.artemis_pair import ArtemisPair
 from tests.support.brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
@@ -115,10 +117,19 @@ def _has_replica(server):
     return False
 
 
-CLUSTERS = {"rabbitmq": RabbitMQCluster, "artemis": ArtemisPair, "redis": SentinelGroup, "postgresql": postgresql.PostgresqlPair}
+CLUSTERS = {
+    "rabbitmq": RabbitMQCluster,
+    "artemis": ArtemisPair,
+    "core": CorePair,
+    "openwire": OpenWirePair,
+    "redis": SentinelGroup,
+    "postgresql": postgresql.PostgresqlPair,
+}
 SCENES = {
     "rabbitmq": {"kill": kill_node, "freeze": freeze_node, "rolling-restart": restart_nodes, "home-node": restart_home_node},
     "artemis": {"kill": kill_primary, "freeze": freeze_primary, "rolling-restart": restart_pair},
+    "core": {"kill": kill_and_fail_back},
+    "openwire": {"kill": kill_and_fail_back},
     "redis": {"planned": switch_master, "kill": kill_master, "freeze": freeze_master},
     "postgresql": {
         "crash": postgresql.crash,
@@ -155,8 +166,11 @@ def run_scene(scene, cluster, folder: Path, *, workers: int, warm_up: float, for
             url = stack.enter_context(running(RabbitMQ42(folder / f"{scene.__name__}-{form}", schedulers=1))).url
             history = redis_url_in_form(f"{cluster.url}?confirm=replicas(1)", form)
         else:
-            options = f"?idle_timeout={IDLE_TIMEOUT}" + ("&declare=classic" if scene is restart_home_node else "")
-            url = f"failover:({','.join(node.url + options for node in cluster.nodes)})"
+            if isinstance(cluster, CorePair | OpenWirePair):
+                url, chain_class = cluster.url, partial(JavaChain, triggers=cluster.triggers)
+            else:
+                options = f"?idle_timeout={IDLE_TIMEOUT}" + ("&declare=classic" if scene is restart_home_node else "")
+                url = f"failover:({','.join(node.url + options for node in cluster.nodes)})"
             server = RedisServer(folder)
             stack.callback(server.stop)
             history = server.url

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.scenarios.chaos import postgresql
+from tests.scenarios.chaos.java_pairs import kill_and_fail_back
 from tests.scenarios.chaos.scenes import CLUSTERS, run_scene, running, switch_master
 from tests.support.brokers.launching import NotAvailable
 from tests.support.environment import unavailable
@@ -21,6 +22,8 @@ def lose_first_node(chain, cluster):
     [
         ("rabbitmq", lose_first_node),
         ("artemis", lose_first_node),
+        pytest.param("core", kill_and_fail_back, marks=pytest.mark.full),
+        pytest.param("openwire", kill_and_fail_back, marks=pytest.mark.full),
         ("redis", switch_master),
         ("postgresql", postgresql.route_to_standby),
         ("postgresql", postgresql.promote_standby),

@@ -1,7 +1,9 @@
 import java.io.File;
+import java.net.URI;
 import java.util.List;
 import org.apache.activemq.broker.BrokerPlugin;
 import org.apache.activemq.broker.BrokerService;
+import org.apache.activemq.broker.TransportConnector;
 import org.apache.activemq.broker.region.policy.PolicyEntry;
 import org.apache.activemq.broker.region.policy.PolicyMap;
 import org.apache.activemq.broker.region.policy.VMPendingQueueMessageStoragePolicy;
@@ -65,7 +67,9 @@ public class Classic {
         policies.setPolicyEntries(List.of(policy(">"), scanned, small));
         broker.setDestinationPolicy(policies);
         String options = System.getenv().getOrDefault("BROKER_OPTIONS", "");
-        broker.addConnector(System.getenv().getOrDefault("BROKER_SCHEME", "amqp") + "://127.0.0.1:" + arguments[1] + options);
+        TransportConnector connector = new TransportConnector();  // listens only once this broker has the store's lock
+        connector.setUri(new URI(System.getenv().getOrDefault("BROKER_SCHEME", "amqp") + "://127.0.0.1:" + arguments[1] + options));
+        broker.addConnector(connector);
         broker.start();
         broker.waitUntilStarted();
         System.out.println("CLASSIC READY");
