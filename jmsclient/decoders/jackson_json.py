@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-import json
+from base64 import b64decode
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
-from types import NoneType, UnionType
-from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, get_args
 
 from jmsclient.decoders.data_converter import DataConverter
+from jmsclient.decoders.java_times import EPOCH
+from jmsclient.decoders.java_unions import members_of
 from jmsclient.decoders.type_decoder import Decoder
-from jmsclient.message import Message
-from jmsclient.message.annotations import resolve_alias
+from jmsclient.errors import MessageFormatError
+from jmsclient.message.annotations import class_of, is_from_library, sent_fields
+from jmsclient.message.json_text import parse_json
+from jmsclient.message.typed_bodies import convert_content
+
+_fields = cache(sent_fields)
+_PYDANTIC_TIMES = {word + cls.__name__.title(): cls for word in ("Aware", "Naive", "Past", "Future") for cls in (date, datetime)}
 
 
 def jackson(body_type: Any) -> Decoder:
@@ -25,43 +31,72 @@ def jackson(body_type: Any) -> Decoder:
     Returns:
         A function for `decode=` or `by_type`.
     """
-    convert = DataConverter(body_type).convert
-
-    def decode(message: Message) -> Any:
-        text: Any = message.body if isinstance(message.body, bytes) else message.text
-        return convert(_adapt(json.loads(text, parse_float=Decimal), body_type), message)
-
-    return decode
+    convert = DataConverter(body_type).convert_java
+    return lambda message: convert(_adapt(convert_content(_parse, message.content), body_type))
 
 
-@cache
-def _fields(model: Any) -> dict[str, tuple[str, Any]]:
-    """Return each field's key and type, by that key and by its lower case without underscores."""
-    if hasattr(model, "model_fields"):
-        hints = {field.alias or name: field.annotation for name, field in model.model_fields.items()}
-    else:
-        renamed = dict(zip(getattr(model, "__struct_fields__", ()), getattr(model, "__struct_encode_fields__", ()), strict=True))
-        hints = {renamed.get(name, name): hint for name, hint in get_type_hints(model).items()}
-    return {key.replace("_", "").lower(): (key, hint) for key, hint in hints.items()} | {pair[0]: pair for pair in hints.items()}
+def _parse(body: Any) -> Any:
+    try:
+        return parse_json(body, Decimal) if isinstance(body, str | bytes) else body
+    except ValueError as error:
+        raise MessageFormatError(f"the body is not JSON: {error}") from None
 
 
-def _adapt(value: Any, hint: Any) -> Any:
-    hint = resolve_alias(hint)
-    origin, members = get_origin(hint), [member for member in get_args(hint) if member not in (NoneType, ...)]
-    if origin is Annotated or (origin in (Union, UnionType) and len(members) == 1):
-        return _adapt(value, members[0])
-    if origin in (Union, UnionType):
+def _adapt(value: Any, hint: Any, alias: Any = None) -> Any:
+    """Translate a JSON value for a type. The converter reports a value that does not fit."""
+    if type(value) is hint:
         return value
-    if hint is datetime and type(value) in (int, Decimal):  # a Date is whole milliseconds, and an Instant seconds with a fraction
-        return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=int(value * (1000 if type(value) is int else 10**6)))
-    if isinstance(value, list) and hint in (date, datetime, time):
-        has_nanoseconds = len(value) == (4 if hint is time else 7)
-        with suppress(TypeError, ValueError):  # the converter then reports the field
-            return hint(*value[:-1], value[-1] // 1000) if has_nanoseconds else hint(*value)
-    if isinstance(value, list) and len(members) == 1:
-        return [_adapt(item, members[0]) for item in value]
+    kinds = _kinds(hint) or [Any]
     if isinstance(value, dict):
-        fields, item_hint = _fields(hint) if isinstance(hint, type) else {}, members[-1] if members else Any
-        found = ((*(fields.get(name) or fields.get(name.lower(), (name, item_hint))), item) for name, item in value.items())
-        return {key: _adapt(item, field_hint) for key, field_hint, item in found}
-    return float(value) if hint is float and type(value) is Decimal else value
+        kind = kinds[0] if len(kinds) == 1 else max(kinds, key=lambda kind: _fit(value, kind))
+        fields = {} if class_of(kind) is dict else _fields(kind)
+        if hasattr(kind, "model_config"):
+            alias = kind.model_config.get("alias_generator")
+        elif callable(alias) and not hasattr(kind, "__pydantic_config__"):  # a dataclass inherits the aliases of its model
+            fields = {alias(key): field for key, field in fields.items()}
+        other = Any if fields else (Any, *get_args(kind))[-1]
+        return {key: _adapt(item, fields.get(key, other), alias) for key, item in _renamed(value, fields).items()}
+    if isinstance(value, list) and (arguments := next(filter(None, map(get_args, kinds)), ())):
+        is_fixed = len(arguments) == len(value) and ... not in arguments
+        return [_adapt(item, arguments[index if is_fixed else 0], alias) for index, item in enumerate(value)]
+    with suppress(TypeError, ValueError, ArithmeticError):
+        if kinds == [bytes] and "EncodedBytes" not in repr(hint):  # pydantic decodes its Base64Bytes itself
+            return b64decode(value, validate=True)
+        return value if type(value) in kinds else _single_value(value, kinds)
+    return value
+
+
+def _single_value(value: Any, kinds: list[Any]) -> Any:
+    if float in kinds and (type(value) is Decimal or value in ("NaN", "Infinity", "-Infinity")):
+        return float(value)
+    kind: Any = next((kind for kind in (datetime, date, time, timedelta) if kind in kinds), None)
+    if kind in (datetime, date, timedelta) and type(value) in (int, Decimal):
+        span = timedelta(microseconds=int(value * (1000 if type(value) is int else 10**6)))  # a Date, or else an Instant
+        return span if kind is timedelta else EPOCH.date() + span if kind is date and not span % timedelta(1) else EPOCH + span
+    if kind in (datetime, date, time) and isinstance(value, list):
+        kind = date if len(value) == 3 and date in kinds else kind
+        return kind(*value[:-1], value[-1] // 1000) if len(value) == (4 if kind is time else 7) else kind(*value)
+    return value
+
+
+def _kinds(hint: Any) -> list[Any]:
+    """Return the types that an annotation allows, without pydantic's wrappers."""
+    return [
+        _PYDANTIC_TIMES.get(getattr(kind, "__name__", ""), kind)
+        for member in members_of(hint)
+        for kind in (_kinds(_fields(member)["root"]) if is_from_library(member, "pydantic", "RootModel") else [member])
+    ]
+
+
+def _renamed(value: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+    missing = {key.replace("_", "").lower(): key for key in fields if key not in value}
+    return {name if name in fields else missing.get(name.lower(), name): item for name, item in value.items()}
+
+
+def _fit(value: dict[str, Any], kind: Any) -> tuple[bool, int, int]:
+    """Rank a union's member by its tags, then by the names that it knows, and then by being a mapping."""
+    value = _renamed(value, fields := _fields(kind))
+    tags = {key: get_args(hint) for key, hint in fields.items() if class_of(hint) is Literal}
+    if config := getattr(class_of(kind), "__struct_config__", None):
+        tags[config.tag_field] = (config.tag,)
+    return all(value[key] in tags[key] for key in tags if key in value), len(value.keys() & fields), len(get_args(kind))

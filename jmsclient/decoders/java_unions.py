@@ -31,7 +31,7 @@ class JavaPlan(FieldPlan):
         convert = super()._resolved_converter(hint)
         if (convert_body := model_converter(hint)) is not None:
             convert = partial(self._convert_model, hint, convert_body)
-        if len(members := _members(hint)) < 2:
+        if len(members := members_of(hint)) < 2:
             return convert
         options = [self.converter(member) for member in members]
 
@@ -69,7 +69,7 @@ class JavaPlan(FieldPlan):
         """Replace each bean that names a member of a union inside `model`. Return `value` itself if there is none."""
         if not isinstance(value, dict | list):
             return value
-        if len(members := _members(hint)) > 1:
+        if len(members := members_of(hint)) > 1:
             if len(named := [member for member in members if _is_named(member, value)]) == 1:
                 return self._validate(named[0], self._build_members(named[0], value, model), model)
             self._guessed(hint)
@@ -86,9 +86,10 @@ class JavaPlan(FieldPlan):
         return built if isinstance(value, dict) else list(built.values())
 
 
-def _members(hint: Any) -> list[Any]:
+def members_of(hint: Any) -> list[Any]:
+    """Return a union's members other than None, or else the type itself."""
     if get_origin(hint := resolve_alias(hint)) in (Union, UnionType):
-        return [member for argument in get_args(hint) for member in _members(argument)]
+        return [member for argument in get_args(hint) for member in members_of(argument)]
     return [] if hint is NoneType else [hint]
 
 
@@ -98,7 +99,7 @@ def _is_named(hint: Any, value: Any) -> bool:
         name: str = getattr(class_of(hint), "__name__", "").partition("[")[0]
         return name == value.java_class.replace("$", ".").rpartition(".")[2]
     items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    members = [member for argument in get_args(hint) for member in _members(argument)]
+    members = [member for argument in get_args(hint) for member in members_of(argument)]
     return bool(items) and all(any(_is_named(member, item) for member in members) for item in items)
 
 

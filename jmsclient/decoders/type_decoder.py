@@ -90,8 +90,7 @@ def _typed_decoder(target: Any, convert: Convert) -> Decoder:
             if not is_java_object(message.content):
                 raise
         else:
-            if data_converter.unreported:
-                data_converter.guessed(target)
+            data_converter.guessed(target)
             return body
         java_object = pkgutil.resolve_name("jmsclient.decoders:java_object")  # needs an extra, so it is imported on first use
         return data_converter.convert(java_object(message), message)

@@ -70,10 +70,12 @@ def field_types(hint: Any, *, include_extras: bool = False) -> dict[str, Any]:
 
 def sent_fields(hint: Any) -> dict[Any, Any]:
     """Return the field types of a model, dataclass or TypedDict by the names that a body may use. Other types have none."""
-    if is_from_library(hint, "pydantic", "BaseModel"):
+    if is_model := is_from_library(hint, "pydantic", "BaseModel"):
+        hint.model_rebuild(raise_errors=False)  # until its first use, a model does not know the classes that follow it
+    if fields := hint.model_fields if is_model else getattr(hint, "__pydantic_fields__", None):
         return {
-            alias if isinstance(alias, str) else name: field.annotation
-            for name, field in hint.model_fields.items()
+            alias if isinstance(alias, str) else name: field.rebuild_annotation()
+            for name, field in fields.items()
             for alias in (name, *getattr(field.validation_alias, "choices", [field.validation_alias]))
         }
     with suppress(ConfigurationError, NameError):  # pydantic and msgspec resolve names in their own way

@@ -151,3 +151,14 @@ def test_date_field_takes_only_midnight():
     assert convert(midnight) == Invoice(date(2027, 3, 1), midnight)
     with pytest.raises(MessageFormatError, match="field 'due' of Invoice has a time of day"):
         convert(midnight - timedelta(hours=1))
+
+
+class EarlyLedger(BaseModel):
+    entries: "list[LateEntry]"
+
+
+LateEntry = model("Credit", amount=Decimal) | model("Debit", amount=Decimal)
+
+
+def test_union_that_is_defined_after_its_model_takes_the_named_members():
+    assert [type(entry).__name__ for entry in read(EarlyLedger, "ledger").entries] == ["Debit", "Credit"]
