@@ -24,7 +24,7 @@ SHELL_LINES = [
     for path in documents()
     for block in blocks(path)
     if block.language == "shell"
-    for line in block.text.splitlines()
+    for line in block.text.replace("\\\n", "").splitlines()
     if line.startswith("jmsclient ")
 ]
 

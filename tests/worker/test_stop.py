@@ -84,7 +84,7 @@ def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) 
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
         started, unblock = threading.Event(), threading.Event()
 
-        def connecting(run: WorkerRun) -> Any:
+        def connecting(run: WorkerRun, declarations: object) -> Any:
             started.set()
             assert unblock.wait(30)
             raise ConfigurationError("no such place")
