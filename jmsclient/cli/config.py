@@ -37,7 +37,7 @@ from jmsclient.worker.worker import config_of
 def config(address: str | None, form: str, **flags: object) -> None:
     """Show the settings that `jmsclient run` would use with the same arguments, and their sources. Secrets are hidden.
 
-    With MODULE:WORKER, the command then fails if `jmsclient run` would refuse these settings before it connects.
+    With MODULE:WORKER, the command then fails if `jmsclient run` would refuse them. It checks no URL parameter or socket.
 
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """

@@ -23,17 +23,12 @@ NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits;
 
 def url_option(command: Any) -> Any:
     """Add the options `--url` and `--request-timeout`. `open_connection` reads the latter."""
-    timeout = click.option(
-        "--request-timeout",
-        type=float,
-        metavar="SECONDS",
-        default=30.0,
-        expose_value=False,
-        callback=lambda context, _, seconds: context.meta.update(
-            timeout=check_seconds("--request-timeout", seconds, minimum=0.001)
-        ),
-        help="Time limit for each response of the broker, and for Java's start.  [default: 30]",
-    )
+
+    def remember(context: click.Context, _: object, seconds: float) -> None:
+        context.meta["timeout"] = check_seconds("--request-timeout", seconds, minimum=0.001)
+
+    text = "Time limit for each response of the broker, and for Java's start.  [default: 30]"
+    timeout = click.option("--request-timeout", metavar="SECONDS", default=30.0, expose_value=False, callback=remember, help=text)
     url = click.option(
         "--url", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_URL", help="Broker URL. Default: JMSCLIENT_URL."
     )

@@ -430,4 +430,5 @@ def _print_parked(parked: Iterable[ParkedMessage], *, decided: bool) -> bool:
 def _cells(message: ParkedMessage, decided: bool) -> list[str]:
     trigger = _display_trigger(message.trigger)
     cells = [trigger, message.id, message.reason, str(message.delivery_count), f"{message.age:.0f} s", str(message.copies)]
-    return cells + ([message.decision or "", message.decided_by or "", f"{message.decided:.0f} s"] if decided else [])
+    decision = [message.decision, message.decided_by or "", f"{message.decided:.0f} s"] if message.decision else [""] * 3
+    return cells + decision if decided else cells

@@ -31,12 +31,12 @@ class JavaPlan(FieldPlan):
         convert = super()._resolved_converter(hint)
         if (convert_body := model_converter(hint)) is not None:
             convert = partial(self._convert_model, hint, convert_body)
-        if len(members := members_of(hint)) < 2:
+        if len(members_of(hint)) < 2:
             return convert
-        options = [self.converter(member) for member in members]
+        options = [(members_of(part), self.converter(part)) for part in get_args(hint)]  # an alias may refer to itself
 
         def choose(value: Any) -> Any:
-            if len(named := [option for member, option in zip(members, options, strict=True) if _is_named(member, value)]) == 1:
+            if len(named := [option for members, option in options for member in members if _is_named(member, value)]) == 1:
                 return named[0](value)
             if isinstance(value, dict):
                 self._guessed(hint)

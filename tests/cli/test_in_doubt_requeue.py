@@ -120,3 +120,9 @@ def test_message_stays_parked_if_the_send_fails(store):
     with connect(URL) as connection, pytest.raises(ResourceAllocationError):
         requeue(store, connection, Mock(side_effect=ResourceAllocationError("full")), None, parked, "ada")
     assert [(left.envelope, left.decision) for left in store.in_doubt()] == [(parked.envelope, None)]
+
+
+def test_undecided_message_is_listed_without_the_time_of_a_decision(jmsclient, store):
+    park(store, "parked")
+    heading, row = jmsclient("in-doubt", "list", "--all", *HISTORY).stdout.splitlines()
+    assert row[heading.index("decision") :].strip() == ""

@@ -162,3 +162,11 @@ LateEntry = model("Credit", amount=Decimal) | model("Debit", amount=Decimal)
 
 def test_union_that_is_defined_after_its_model_takes_the_named_members():
     assert [type(entry).__name__ for entry in read(EarlyLedger, "ledger").entries] == ["Debit", "Credit"]
+
+
+def test_alias_may_refer_to_itself_inside_a_union():
+    credit, debit = kinds(data_class)
+    tree = type("Tree", (), {})  # stands for a `type` statement, which Python 3.11 lacks
+    tree.__value__ = list[tree | credit | debit]
+    ledger = read(data_class("Book", entries=tree, last=Any, term=Any, id=Any), "ledger")
+    assert ledger.entries == [debit(amount=AMOUNT), credit(amount=AMOUNT)]
