@@ -6,15 +6,16 @@ The connection has a thread that starts Java, connects, waits until the connecti
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
 import jpype
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.destination import Destination, Queue, TemporaryQueue, display_name
+from jmsclient.destination import Destination, Queue, TemporaryQueue, Topic, display_name
 from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError, UnsupportedFeatureError
+from jmsclient.message.content import Content
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.administration import DestinationStatistics
 from jmsclient.transport.capabilities import Capabilities
@@ -86,6 +87,11 @@ class JvmTransport(Transport):
         if transacted and not self.capabilities.transactions:
             raise UnsupportedFeatureError(f"{self.peer.product} has no transactions; use another acknowledge mode")
         return JvmSession(self.context, self._sessions, self._temporaries, transacted=transacted)
+
+    def check_queue(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
+        queue = super().check_queue(destination, messages, deadline)
+        is_subscription = "::" in queue.name and self._inspect(queue, deadline, self.context.profile.is_subscription)
+        return Topic(queue.name) if is_subscription else queue
 
     def check_destination(self, destination: Destination, deadline: float | None) -> None:
         self._inspect(destination, deadline, lambda session, target: session.createProducer(target).close())

@@ -173,6 +173,10 @@ class ArtemisProfile(_ActiveMqProfile):
     def acknowledgement_transaction(self, session: Any) -> Any:
         return _core_session(session)
 
+    def is_subscription(self, session: Any, queue: Any) -> bool:
+        answer = _core_session(session).queueQuery(queue.getSimpleAddress())
+        return bool(answer.isExists()) and str(answer.getRoutingType()) == "MULTICAST"
+
     def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
         """Return the broker's count, which includes delayed messages and those that consumers hold."""
         answer = _core_session(session).queueQuery(source.getSimpleAddress())

@@ -216,6 +216,10 @@ class Profile:
         """Return the number of deliveries after which the provider removes a message from a Java queue, or None if unknown."""
         return None
 
+    def is_subscription(self, session: Any, queue: Any) -> bool:
+        """Return whether `TOPIC::QUEUE` names a subscription, which drops a message unless it is addressed as a topic."""
+        return False
+
     def queue_depth(self, session: Any, source: Any, endpoint: Endpoint) -> int | None:
         """Return the number of messages on a Java queue, or None if the client cannot tell, so that a browser must count them."""
         return None
