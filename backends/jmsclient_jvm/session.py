@@ -148,7 +148,8 @@ class JvmSession(TransportSession):
             raise
         except (ConfigurationError, AddressFullError, AddressMissingError, PublishingPausedError) as error:  # a send was refused
             self._context.refusals.record(error)
-            raise TransactionRolledBackError(f"the broker refused the transaction: {error}") from error
+            advice = "; the policy BLOCK or outbox=True would wait for room" if isinstance(error, AddressFullError) else ""
+            raise TransactionRolledBackError(f"the broker refused the transaction: {error}{advice}") from error
         except JmsClientError as error:
             raise TransactionInDoubtError(f"the commit was not confirmed: {error}") from error
 

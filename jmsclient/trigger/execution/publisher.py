@@ -173,7 +173,7 @@ class Publisher:
                     raise
                 if not delay:
                     advice = "" if is_paused else "; if that queue is empty, the transaction may exceed its limit"
-                    self.queue.warn_of_delay(part.destination, f"{error}{advice}")
+                    self.queue.warn_of_delay(part.destination, f"{error.__cause__ or error}{advice}")
             delay = next_delay(delay, FIRST_RETRY_DELAY, MAX_RETRY_DELAY)
             self._clock.wakeup().wait(delay)
 

@@ -204,7 +204,8 @@ class HandlerTransaction:
             self._warn_at = now + BLOCKED_WARNING_INTERVAL
             text = (
                 f"trigger {display_name(self._name)!r} waits to send to {display_name(destination)}, which may be full; if that "
-                "queue is empty, the transaction may exceed the queue's limit: raise the limit, or use outbox=True instead"
+                "queue is empty, the transaction may exceed the queue's limit, alone or together with those of other handlers: "
+                "raise the limit, lower concurrency, or use outbox=True instead"
             )
             emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._name, destination=destination.address)
         return not self._closed
