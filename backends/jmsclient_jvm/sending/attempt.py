@@ -11,12 +11,15 @@ import time
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 
+from jmsclient.errors import ConnectionLostError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt
 from jmsclient_jvm.codec.writer import SentHeaders
 from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 
+SHORT_SEND = 0.1
+"""Seconds within which a pipelined send returns, unless the broker blocks it."""
 RESUME_TIMEOUT = 5.0
 """Seconds for which a message that the broker has finally taken stays uncommitted, so that its caller's retry can commit it."""
 
@@ -94,6 +97,7 @@ class SendAttempt:
         return self._commit()
 
     def _commit(self) -> list[Receipt]:
+        self._check_connection()
         with self._lock:
             self._awaits_commit, receipts = self.state is LEFT, []
             if self.state is WANTED and self.slot.work.has_sends and not self.slot.work.has_releases:
@@ -105,6 +109,14 @@ class SendAttempt:
         with self._producer.rolling_back_on_error():
             (self.slot.commit if receipts else self.slot.abort)()
         return receipts
+
+    def _check_connection(self) -> None:
+        """Keep the messages known as unsent after a wait. Artemis's client ends a blocked send normally if the connection fails."""
+        context = self.slot.context
+        has_waited = context.pipelines_sends and time.monotonic() - self.progressed_at > SHORT_SEND
+        if (has_waited or self.slot.is_detached) and self.state is WANTED and not context.is_alive():
+            context.lose(ConnectionLostError("the connection was lost while a send was waiting"))
+        context.check()
 
 
 def _fingerprint(content: PlainContent) -> object:

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from jmsclient import Delivery, Message, SendError, Session, connect
 from jmsclient.outbox.relay import LEASE
+from tests.acceptance import network
 from tests.acceptance.catalogue import also_transacted, scene
 from tests.acceptance.stage import TIMEOUT, expect, numbers, wait_for_runs, wait_until
 
@@ -84,6 +85,23 @@ def full_queue_is_reported_and_a_stop_needs_no_decision(stage, **settings):
     with stage.worker(book, **settings):
         expect("invoices", sorted(stage.texts(queue, COUNT), key=int), LINES)
     expect("parked and further invoices", (stage.parked(), stage.drain(queue)), ([], []))
+
+
+@scene
+def full_queue_and_a_lost_connection_need_no_decision(stage):
+    queue = stage.special_queue("small")
+
+    def book(order: str, delivery: Delivery):
+        delivery.send(queue, order.ljust(SIZE))
+
+    stage.send(*numbers(COUNT))
+    stage.disconnect()
+    with stage.worker(book) as worker:
+        [trigger] = worker.triggers.values()
+        wait_until(lambda: (wait := trigger.standstills["send"]) and wait.seconds > 1 and trigger.counters["completed"], TIMEOUT)
+        network.cut()
+        expect_lines(stage, queue)
+    expect("parked", stage.parked(), [])
 
 
 @scene
