@@ -61,5 +61,6 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         f"Run {entry_command(f'in-doubt {verb}', history, trigger, parked_id)}, then replace `{verb}` with "
         f"{resend_hint}`{decide} --new` to run it, or `{decide} --duplicate` if it was done."
         + (" Its outgoing messages may be unsent." if reason in MAY_HAVE_UNSENT_MESSAGES else "")
+        + (" outbox=True avoids such decisions." if reason == "send_in_doubt" else "")
         + (f" If the history lost nothing, run {trust_command(history.display_url)}." if reason == "history_lost" else "")
     )
