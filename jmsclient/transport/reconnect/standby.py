@@ -12,7 +12,7 @@ import sys
 import threading
 from dataclasses import replace
 
-from jmsclient.errors import IllegalStateError
+from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint, Receiver, ReceiverSpec, Sink, Transport, TransportSession
 from jmsclient.transport.failover import FailoverUrls, ReconnectPolicy
@@ -102,6 +102,9 @@ class StandbyTransport(ReconnectingTransport):
             text = f"another process consumes subscription {self._subscription!r}; this process takes over when that one stops"
             emit("connection", "standby", text, subscription=self._subscription)
         self._refusal = refusal
+        for session in self._sessions.copy():  # a handler must not wait to send, because the new consumer waits for its message
+            session.refusal = ConnectionLostError(f"another process has taken over subscription {self._subscription!r}")
+        self.notify_waiters()
 
     def _log_reconnect(self) -> None:
         if self._refusal is None:

@@ -19,6 +19,8 @@ from jmsclient import (
     Worker,
     connect,
 )
+from jmsclient.transport.openings import ClientIdInUseError
+from jmsclient.transport.reconnect.standby import StandbyTransport
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.slot import Slot
 from tests.support.waiting import TIMEOUT, wait_until
@@ -249,6 +251,25 @@ def test_standby_waits_for_the_broker_that_holds_its_subscription(broker, second
         connection.send(f"topic:///{name}", "460")
         wait_until(lambda: prices == ["450", "460"])
     assert select.select([second_broker], [], [], 0)[0] == []
+
+
+def test_transaction_rolls_back_at_once_if_another_process_takes_its_subscription(broker, url, name, caplog, monkeypatch):
+    worker = Worker(url, history="memory:")
+
+    def refuse(*_):
+        raise ClientIdInUseError("in use")
+
+    @worker.trigger(f"topic:///{name}", subscription=name, transacted=True)
+    def book(price: str, delivery: Delivery):
+        monkeypatch.setattr(StandbyTransport, "_connect", refuse)
+        [subscription] = broker.getDestination(activemq("command.ActiveMQTopic")(name)).getConsumers()
+        subscription.getContext().getConnection().stop()
+        delivery.send(f"{name}.out", price)
+
+    with connect(url) as connection, worker:
+        connection.send(f"topic:///{name}", "450")
+        wait_until(lambda: "was rolled back" in caplog.text)
+    assert "another process has taken over" in caplog.text
 
 
 def test_timeout_is_not_reported_as_a_session_limit(url, name, caplog, monkeypatch):
