@@ -132,6 +132,29 @@ def test_sends_overlap_only_if_calls_may_overtake_each_other(monkeypatch, settin
         assert overlaps or [content.body() for content in backend.waiting("out")] == ["a1", "a2", "b1", "b2"]
 
 
+def test_calls_that_end_together_send_side_by_side(monkeypatch):
+    sizes, ended, sending, send = [], threading.Barrier(3), threading.Barrier(3), SenderCache.send
+
+    def held_send(cache, destination, contents, deadline=None):
+        sizes.append(len(contents))
+        sending.wait(TIMEOUT)
+        send(cache, destination, contents, deadline)
+
+    monkeypatch.setattr(SenderCache, "send", held_send)
+    with ScriptedBackend(replace(JMS, pipelines_sends=False)) as backend:
+        worker = Worker(backend.url)
+
+        @worker.trigger(Q, concurrency=3)
+        def forward(order: str, delivery: Delivery):
+            delivery.send("out", order)
+            ended.wait(TIMEOUT)
+
+        with worker:
+            backend.deliver(Q, [Message(order) for order in "abc"])
+            wait_until(lambda: len(backend.waiting("out")) == 3)
+    assert sizes == [1, 1, 1]
+
+
 @pytest.mark.rule("IF-46")
 def test_trigger_receives_ahead_only_while_its_history_is_trusted(backend, tmp_path, monkeypatch):
     worker, gate, is_cautious = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db"), threading.Semaphore(0), []

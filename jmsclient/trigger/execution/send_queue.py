@@ -314,19 +314,22 @@ class SendQueue:
         return [self._backlogs[key] for key in keys if key in self._backlogs]
 
     def _choose_backlog(self, destination: Destination) -> SendBacklog:
-        """Return the destination's backlog that will send next. While one has to retry, all calls wait in that one."""
-        first_sending, unused_key = None, None
+        """Return a new backlog for the destination, or else its shortest. While one has to retry, all calls wait in that one.
+
+        Batches overlap only where each message takes a round trip, so a call that joined a batch would wait for all its messages.
+        """
+        shortest, unused_key, route = None, None, destination.route
         for number in range(self._backlogs_per_destination):
-            backlog = self._backlogs.get(key := (destination.route, number))
+            backlog = self._backlogs.get(key := (route, number))
             if backlog is None:
                 unused_key = unused_key or key
-            elif backlog.error is not None or not backlog.sending:
+            elif backlog.error is not None:
                 return backlog
-            elif first_sending is None or backlog.retry_at < first_sending.retry_at:
-                first_sending = backlog
+            elif shortest is None or len(backlog.waiting) < len(shortest.waiting):
+                shortest = backlog
         if unused_key is None:
-            assert first_sending is not None
-            return first_sending
+            assert shortest is not None
+            return shortest
         backlog = self._backlogs[unused_key] = SendBacklog(destination, unused_key, retry_at=self._clock.monotonic())
         return backlog
 
