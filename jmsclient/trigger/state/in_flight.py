@@ -33,7 +33,7 @@ class UnseenMessages:
     def __init__(self, trigger: str, history: DocumentHistory | None, *, counts_losses: bool = False) -> None:
         self._trigger = trigger
         self._history = history
-        self._last_loss: object = None  # the history's last data loss, as known when the connection was lost
+        self._last_loss: object = None  # the history's last data loss, as known when messages were last remembered
         # The ids of the remembered messages. Each connection loss replaces them, because the earlier messages then have a delivery
         # count that one loss no longer explains.
         self._ids: frozenset[str | None] = frozenset()
@@ -51,6 +51,8 @@ class UnseenMessages:
 
     def returned(self, arrivals: Sequence[Arrival]) -> None:
         """Remember unseen messages whose return the broker counts as a delivery."""
+        if self._history is not None and (loss := self._history.lost_at(self._trigger)) != self._last_loss:
+            self._last_loss, self._ids = loss, frozenset()
         if len(self.next_counts) > MAX_UNSEEN:
             self.next_counts.clear()
         for arrival in arrivals:
@@ -65,13 +67,12 @@ class UnseenMessages:
     def explains(self, arrival: Arrival) -> bool:
         """Return whether a message without an entry is New, although the history may have lost entries.
 
-        Its delivery count may prove that. Or it is the second delivery after a lost connection, and no data was lost since.
+        It must be the next delivery of a remembered message, and the history must have lost no data since.
         """
-        if self._history is not None and self.take(arrival):
-            return True
-        if self._history is None or arrival.delivery_count != 2 or (key := counted_id(arrival)) is None or key not in self._ids:
+        if self._history is None or self._last_loss != self._history.lost_at(self._trigger):
             return False
-        return self._last_loss is not None and self._last_loss == self._history.lost_at(self._trigger)
+        is_second = arrival.delivery_count == 2 and self._last_loss is not None
+        return self.take(arrival) or (is_second and (key := counted_id(arrival)) is not None and key in self._ids)
 
 
 def counted_id(arrival: Arrival) -> str | None:
