@@ -337,7 +337,7 @@ def test_consumer_is_closed_after_each_message_if_the_url_says_that_it_prefetche
     assert server.consumers.get() - before >= 12
 
 
-@pytest.mark.parametrize("kind", ["InvalidDestinationException", "JMSSecurityException", "ResourceAllocationException"])
+@pytest.mark.parametrize("kind", ["InvalidDestinationException", "JMSSecurityException"])
 def test_refused_first_send_of_a_transaction_is_dead_lettered_once(server, session, name, kind):
     refuse(server, "invoice tea", kind)
     session.create_producer(name).send_many(["tea", "coffee"])
@@ -351,6 +351,24 @@ def test_refused_first_send_of_a_transaction_is_dead_lettered_once(server, sessi
         assert take(session, f"{name}Out", 1) == ["invoice coffee"]
     assert [letter.body for letter in session.create_browser(f"{name}Failed")] == ["tea"]
     assert not list(session.create_browser(name))
+
+
+def test_transaction_waits_while_a_quota_refuses_its_send(server, session, name, caplog):
+    refuse(server, "invoice milk", "ResourceAllocationException")
+    session.create_producer(name).send_many(["milk", "coffee"])
+    worker, counts = Worker(URL), []
+
+    @worker.trigger(name, transacted=True, error_destination=f"{name}Failed")
+    def book(order: str, delivery: Delivery):
+        counts.append(delivery.delivery_count)
+        delivery.send(f"{name}Out", f"invoice {order}")
+
+    with worker:
+        wait_until(lambda: "it keeps the messages and retries" in caplog.text)
+        server.sendErrors.clear()
+        assert take(session, f"{name}Out", 2) == ["invoice milk", "invoice coffee"]
+    assert counts == [1, 1]
+    assert not list(session.create_browser(f"{name}Failed"))
 
 
 def test_client_without_a_reconnect_policy_connects(server, session, name):
