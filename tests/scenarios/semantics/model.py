@@ -160,11 +160,13 @@ class Model:
     def acknowledge(self) -> None:
         """Commit, or acknowledge the last message unless it has been released.
 
-        CLIENT mode also acknowledges all earlier messages.
+        CLIENT mode also acknowledges all earlier messages. In AUTO and DUPS_OK, the call affects only a loop's message (IF-39).
         """
         if self._case.mode is Mode.TRANSACTED:
             self.unacknowledged.clear()
-        elif self.last in self.unacknowledged and not self._acknowledges_automatically:
+        elif self.last in self.unacknowledged and (
+            self._case.style is ReceiveStyle.ITERATE or not self._acknowledges_automatically
+        ):
             self.unacknowledged = (
                 [message for message in self.unacknowledged if message is not self.last]
                 if self._case.mode is Mode.INDIVIDUAL
