@@ -60,11 +60,13 @@ public class Classic {
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(rights)});
         PolicyEntry scanned = policy("max3.inbox");
         scanned.setExpireMessagesPeriod(500);
+        PolicyEntry flooded = policy("live.flood.>");  // without the scan, their large messages fill the temporary store
+        flooded.setExpireMessagesPeriod(500);
         PolicyEntry small = policy("q.small");
         small.setMemoryLimit(20_000);
         small.setPendingQueuePolicy(new VMPendingQueueMessageStoragePolicy());  // so that persistent messages count too
         PolicyMap policies = new PolicyMap();
-        policies.setPolicyEntries(List.of(policy(">"), scanned, small));
+        policies.setPolicyEntries(List.of(policy(">"), scanned, flooded, small));
         broker.setDestinationPolicy(policies);
         String options = System.getenv().getOrDefault("BROKER_OPTIONS", "");
         TransportConnector connector = new TransportConnector();  // listens only once this broker has the store's lock
