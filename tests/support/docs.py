@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import importlib.util
 import re
 from dataclasses import dataclass
 from pathlib import Path
+from types import ModuleType
 
 ROOT = Path(__file__).resolve().parents[2]
 _FENCE = re.compile(r"^```(?P<info>[^\n`]*)\n(?P<text>.*?)^```\s*$", re.MULTILINE | re.DOTALL)
+_LISTING_MARKER = re.compile(r"<!-- *(?:listing|excerpt): *\S+ *-->\n+\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +35,12 @@ def documents() -> list[Path]:
 
 
 def blocks(document: Path) -> list[Block]:
+    """Return the page's own code blocks. Listings and excerpts are left out, because their examples have their own tests."""
     text = document.read_text(encoding="utf-8")
     matches = []
     for match in _FENCE.finditer(text):
+        if _LISTING_MARKER.search(text, 0, match.start()):
+            continue
         language, *arguments = match["info"].split() or [""]
         line = text.count("\n", 0, match.start()) + 1
         matches.append(Block(document, line, language, tuple(arguments), match["text"]))
@@ -45,3 +51,13 @@ def block_of(document: str, file: str) -> str:
     """Return the text of the document's code block that has the given file name."""
     (matches,) = [block.text for block in blocks(ROOT / document) if block.file == file]
     return matches
+
+
+def generator(name: str) -> ModuleType:
+    """Load one of the scripts in `docs/` that generate parts of pages."""
+    spec = importlib.util.spec_from_file_location(name, ROOT / "docs" / f"{name}.py")
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
