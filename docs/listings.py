@@ -1,8 +1,8 @@
 """Keeps the listings on the pages equal to the files that they show: `python docs/listings.py [PAGE...]`.
 
 A fenced block directly after `<!-- listing: examples/app.py -->` shows that whole file, and this script rewrites it. A block after
-`<!-- excerpt: examples/app.py -->` shows consecutive lines of the file, with or without their common indentation. The script reports
-an excerpt that no longer matches, because only the author knows which lines to show.
+`<!-- excerpt: examples/app.py -->` shows consecutive lines of the file, with or without their common indentation. The script
+reports an excerpt that no longer matches, because only the author knows which lines to show.
 """
 
 from __future__ import annotations
