@@ -250,6 +250,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
     # trigger
     "jmsclient.trigger.delivery": {"RETURNED": "jmsclient.trigger.delivery:HANDLER_RETURNED"},
     "jmsclient.trigger.delivery.Delivery": {"lent_session": "handler_session", "returned": "mark_returned"},
+    "jmsclient.trigger.pipeline.history_outage": {"HistoryOutage": "jmsclient.trigger.pipeline.history_outage:HistoryExchange"},
     "jmsclient.trigger.pipeline.loop.Pipeline": {"busy": "running_messages"},
     "jmsclient.trigger.running": {"lanes_of": "jmsclient.trigger.running:lane_declarations"},
     "jmsclient.trigger.running.RunningTrigger": {

@@ -106,11 +106,11 @@ class AdmissionControl:
             free_slots = throttle.limit_to_batches(now, free_slots)
         if free_slots > len(arrivals) and not self._is_buffer_blocked():
             if may_run is None:
-                taken = self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
-                if self._groups.awaited_property and self._groups.starts_order(taken):
-                    self._begin_key_order(taken)
+                admitted = self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
+                if self._groups.awaited_property and self._groups.starts_order(admitted):
+                    self._begin_key_order(admitted)
                 else:
-                    arrivals += taken
+                    arrivals += admitted
             else:
                 arrivals += self._key_order.take(free_slots - len(arrivals), may_run)
         if self._stop_flags.stopping:
@@ -120,17 +120,17 @@ class AdmissionControl:
         if self.one_per_commit and arrivals:
             self._pause_until_commit()
         if throttle is not None and arrivals:
-            throttle.on_taken(now)
+            throttle.on_admitted(now)
         self._claim_batcher.submit(arrivals)
         if not decided_first:
             self._owed = max(0, self._owed - len(arrivals))
             if self._may_take_decided():
                 self._take_decided(min(offered - len(arrivals), self.free_slots()), may_run)
 
-    def _begin_key_order(self, taken: list[Arrival]) -> None:
+    def _begin_key_order(self, admitted: list[Arrival]) -> None:
         """Leave the first grouped messages to the next iteration, which takes them in their keys' order."""
         self._intake.wake_on_every_batch = True
-        self._intake.put_back(taken)
+        self._intake.put_back(admitted)
 
     def _take_decided(self, free_slots: int, may_run: MayRun | None) -> int:
         """Take decided messages, and return the number of slots that remain free."""

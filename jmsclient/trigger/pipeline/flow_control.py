@@ -52,8 +52,8 @@ class PrefetchPacer:
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
         self.is_active = rate_limiter is not None or receives_ahead or (declaration.prefetch is None and not read_ahead)
         self._period_start = 0.0
-        self._taken_at_start = 0  # messages taken from the buffer before the current period
-        self._taken_last_period = 0
+        self._admitted_at_start = 0  # messages that left the buffer before the current period
+        self._admitted_last_period = 0
         if self.is_active:
             buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.burst_size
 
@@ -61,12 +61,12 @@ class PrefetchPacer:
         """Update the prefetch limit just before the handlers take up to `free_slots` messages from the buffer."""
         buffer = self._buffer
         waiting = len(buffer.queue)
-        taken = buffer.fetched - waiting
+        admitted = buffer.fetched - waiting
         elapsed = now - self._period_start
         if elapsed >= PACING_PERIOD:
-            self._taken_last_period = taken - self._taken_at_start if elapsed < 2 * PACING_PERIOD else 0
-            self._period_start, self._taken_at_start = now, taken
-        limit = max(self._min_prefetch, self._taken_last_period, taken - self._taken_at_start)
+            self._admitted_last_period = admitted - self._admitted_at_start if elapsed < 2 * PACING_PERIOD else 0
+            self._period_start, self._admitted_at_start = now, admitted
+        limit = max(self._min_prefetch, self._admitted_last_period, admitted - self._admitted_at_start)
         buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(
             0, free_slots - waiting
         )

@@ -1,4 +1,4 @@
-"""Applies the `history_unavailable` setting while the history is not responding.
+"""Sends each iteration's commands to the history, and applies the `history_unavailable` setting while it is not responding.
 
 With `suspend`, the trigger takes no messages. With `run`, `in_doubt` or `resolver`, it classifies each message at once and emits an
 event for it. `run` classifies messages as a trigger without a history does, so it does not treat a redelivery as New.
@@ -12,9 +12,11 @@ Requires the pipeline lock. Rules: TR-49, TR-50.
 from __future__ import annotations
 
 import logging
+from typing import TYPE_CHECKING
 
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import display_name
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
@@ -43,7 +45,7 @@ RECORD_TIMEOUT = 60.0
 REASON = "history_unavailable"
 
 
-class HistoryOutage:
+class HistoryExchange:
     """Sends a lane's commands to the history, and handles an outage.
 
     `on_refused` is called for a command whose data the history cannot store.
@@ -159,7 +161,7 @@ class HistoryOutage:
         for item in list(self._in_flight.running.values()):
             if not item.claimed or item.renew_at is not None or item.parked is not None or item.call.state is UNCONFIRMED:
                 continue
-            if item.is_taken and not self._declaration.transacted and item.call.state is not SUCCEEDED:
+            if item.has_left_broker and item.call.state is not SUCCEEDED:
                 continue  # a release would lose it
             if self._write_deadlines.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
                 continue
@@ -197,3 +199,7 @@ class HistoryOutage:
     def _emit(self, name: str, text: str, level: int) -> None:
         trigger = self._declaration.name
         emit("trigger", name, f"trigger {display_name(trigger)!r}: {text}", level=level, trigger=trigger, policy=self._policy)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = forward_deprecated_names(__name__)

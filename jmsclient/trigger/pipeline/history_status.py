@@ -1,6 +1,6 @@
 """Records whether a lane's history is available, and the claims that it has not confirmed.
 
-`ClaimBatcher` and `PolicyRunner` consult this before they claim, and `HistoryOutage` updates it after each exchange.
+`ClaimBatcher` and `PolicyRunner` consult this before they claim, and `HistoryExchange` updates it after each exchange.
 
 Requires the pipeline lock. Rules: TR-49.
 """

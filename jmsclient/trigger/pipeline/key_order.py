@@ -79,20 +79,20 @@ class KeyOrder:
                 break
             if may_run(arrival):
                 chosen.append(arrival)
-        taken = self._intake.take_selected(chosen) if chosen else []
+        admitted = self._intake.take_selected(chosen) if chosen else []
         if len(chosen) < limit and len(waiting) > len(chosen):
             self._flow_control.request_more(limit - len(chosen))
         if not self._warned_no_key:
-            self._warn_of_missing_key(taken)
-        return taken
+            self._warn_of_missing_key(admitted)
+        return admitted
 
     def could_take(self) -> bool:
         """Return whether any buffered message may run."""
         return any(map(self.create_filter(), self._intake.queue.copy()))
 
-    def _warn_of_missing_key(self, taken: Collection[Arrival]) -> None:
+    def _warn_of_missing_key(self, admitted: Collection[Arrival]) -> None:
         """Warn once if a message has no key, because a misspelt `order_by` would silently disable ordering."""
-        keyless_arrival = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
+        keyless_arrival = next((arrival for arrival in admitted if self._in_flight.key_of(arrival) is None), None)
         if keyless_arrival is None:
             return
         self._warned_no_key = True

@@ -141,10 +141,10 @@ class DecidedCopies(Receiver):
 
     def take(self, limit: int, may_run: Callable[[Arrival], bool] | None = None) -> list[Arrival]:
         """Return up to `limit` decided copies, oldest first. Copies that `may_run` rejects wait for a later iteration."""
-        taken: list[Arrival] = []
+        admitted: list[Arrival] = []
         blocked: list[ParkedMessage] = []
         held_keys = set(self._released.values()) - {None}
-        while self._waiting and len(taken) < limit:
+        while self._waiting and len(admitted) < limit:
             parked = self._waiting.popleft()
             if self._waits_for_predecessor(parked):
                 blocked.append(parked)
@@ -157,7 +157,7 @@ class DecidedCopies(Receiver):
                 self._released[key] = order_key
             elif may_run is None or may_run(arrival):
                 self._active.add(key)
-                taken.append(arrival)
+                admitted.append(arrival)
             else:
                 self._decoded[key] = arrival
                 blocked.append(parked)
@@ -168,7 +168,7 @@ class DecidedCopies(Receiver):
         # A page that is mostly blocked is not read again, because the history would list the same messages.
         if self._has_more and not self and self._used >= max(1, len(blocked)) and len(self._released) < MAX_RELEASED:
             self._needs_page = True
-        return taken
+        return admitted
 
     def _waits_for_predecessor(self, parked: ParkedMessage) -> bool:
         """Return whether the parked message's stored sends have to wait for those of the previous message of its batch."""

@@ -222,7 +222,7 @@ class PolicyRunner:
                 self._completions.complete(item, outcome)
             case Redeliver():
                 self._redeliver(item, action)
-            case Defer(seconds=seconds) if item.is_taken and not self._declaration.transacted and not self._has_own_run(item):
+            case Defer(seconds=seconds) if item.has_left_broker and not self._has_own_run(item):
                 self.begin(item, self._recheck_taken(item, seconds))
             case Defer(seconds=seconds):
                 self._decide_later(item, seconds)

@@ -285,7 +285,7 @@ class Shutdown:
         """
         if not self.requested:
             yield Wait(SIGNAL_DELAY, interruptible=True)
-        if not self.requested or (item.is_taken and not self._declaration.transacted):
+        if not self.requested or item.has_left_broker:
             return (yield from self._failure_policy.handler_failed(item, error))
         self._unfinished += 1
         text = f"is released to the broker, because the stop signal ended its handler's subprocess ({type(error).__name__})"
@@ -359,10 +359,8 @@ class Shutdown:
 
     def _taken_in_flight(self) -> list[WorkItem]:
         """Return the taken messages that have left the buffer and are unfinished. The broker cannot redeliver these."""
-        if self._declaration.transacted:  # a transacted lane has no read ahead, and its settled messages belong to a transaction
-            return []
         items = (*self._claim_batcher.waiting.values(), *self._in_flight.running.values())
-        return [item for item in items if item.is_taken and item.parked is None]
+        return [item for item in items if self._disposal.is_only_copy(item)]
 
     def _cancel_after_grace(self, now: float) -> bool:
         """Cancel the async handlers, and allow them `CLEANUP_TIMEOUT` seconds to finish. Return True when the wait is over."""

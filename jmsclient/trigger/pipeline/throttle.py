@@ -82,8 +82,8 @@ class Throttle:
             )
             emit("trigger", "batch_wait_ignored", text, level=logging.WARNING, trigger=self._name)
 
-    def on_taken(self, now: float) -> None:
-        """Record that messages were taken from the buffer.
+    def on_admitted(self, now: float) -> None:
+        """Record that messages have left the buffer.
 
         Reset the `batch_wait` timer, and schedule another loop iteration at once, which requests more messages.
         """

@@ -224,8 +224,10 @@ class Disposal:
         # Without a claim, only a higher delivery count keeps a message whose run is in doubt from being New after a stop.
         outcome_at_stop = RETRY if reason.startswith(IN_DOUBT) and item.arrival.handed_over and not item.claimed else RELEASE
         while (refusal := (yield from self._attempt_send(item, destinations, reason, error))) is not None:
-            is_taken = item.is_taken and not self._declaration.transacted
-            if (_is_permanent(refusal) or is_taken) and (self._declaration.durable or (self._may_reject() and not is_taken)):
+            has_left_broker = item.has_left_broker
+            if (_is_permanent(refusal) or has_left_broker) and (
+                self._declaration.durable or (self._may_reject() and not has_left_broker)
+            ):
                 item.dead_lettering = False
                 return (yield from self._reject_or_park(item, reason, error, refusal))
             item.unsendable = _is_invalid_message(refusal)
@@ -236,11 +238,11 @@ class Disposal:
             if self._stop_flags.stopping and not outlasts_stop:
                 return Redeliver(outcome_at_stop)
             will_be_redelivered = (
-                isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
+                isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not has_left_broker
             )
             if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the send
                 return Redeliver(RETRY)
-            if not (yield Wait(delay, interruptible=not outlasts_stop)) or (self._stop_flags.detached and not is_taken):
+            if not (yield Wait(delay, interruptible=not outlasts_stop)) or (self._stop_flags.detached and not has_left_broker):
                 return Redeliver(outcome_at_stop)
             # Try a full queue often, because the health check forgets a destination that is not being tried.
             delay = next_delay(delay, SEND_RETRY_DELAY, STANDSTILL_TTL / 2 if is_backpressure(refusal) else MAX_SEND_DELAY)
@@ -365,7 +367,7 @@ class Disposal:
 
     def is_only_copy(self, item: WorkItem) -> bool:
         """Return whether a release would lose the message, because neither the broker nor the history has it."""
-        return item.is_taken and item.parked is None and not self._declaration.transacted
+        return item.has_left_broker and item.parked is None
 
     @property
     def storing_policy(self) -> Literal["park", "dead_letter"]:

@@ -143,12 +143,15 @@ class WorkItem:
     policy_steps: PolicySteps | None = None
     """The policy generator that decides about the message."""
 
-    def __init__(self, arrival: Arrival, message: Message, id: str | None, source: str | None, token: str) -> None:  # noqa: A002
+    def __init__(
+        self, arrival: Arrival, message: Message, id_: str | None, source: str | None, token: str, transacted: bool = False
+    ) -> None:
         self.arrival = arrival
         self.message = message
-        self.id = id
+        self.id = id_
         self.source = source
         self.token = token
+        self._transacted = transacted
         self.number = next(_numbers)  # orders the messages of all lanes by when they left their buffers
 
     def restore_message(self) -> None:
@@ -160,6 +163,11 @@ class WorkItem:
     def is_taken(self) -> bool:
         """Whether the broker no longer has the message. A backend may also mark a returned message as settled."""
         return self.arrival.settled and not self.returned
+
+    @property
+    def has_left_broker(self) -> bool:
+        """Whether the broker cannot redeliver the message. A rollback returns a transacted lane's settled messages."""
+        return self.is_taken and not self._transacted
 
     @property
     def items(self) -> Sequence[WorkItem]:
