@@ -162,7 +162,7 @@ class Claim(Command):
     despite_loss: bool = False
     """Whether to claim even if the store has lost data, because the message is known to be New."""
     brief: bool = False
-    """Whether the store may reply `KNOWN` for a completed message, instead of returning the full entry."""
+    """Whether the store may reply `KNOWN` for a completed message, unless its entry has a hash that the claim lacks."""
     failed_run: str | None = None
     """The token of the failed run, if the message is a requeued dead letter, or else None.
 
@@ -213,6 +213,8 @@ class Complete(Command):
     outcome: str = "done"
     outgoing: Sequence[Outgoing] = ()
     """The messages to add to the history's outbox in the same atomic step, if this command changes the entry."""
+    body_hash: bytes | None = None
+    """The hash of a message that has failed. It replaces the entry's hash. A store may ignore it."""
 
 
 @dataclass(kw_only=True, slots=True)
@@ -227,6 +229,8 @@ class Release(Command):
     lease: float = 0.0
     """The seconds until the lease expires. 0 ends the lease at once."""
     reason: str | None = None
+    body_hash: bytes | None = None
+    """The hash of a message that has failed. With `to`, it replaces the entry's hash. A store may ignore it."""
 
     def __post_init__(self) -> None:
         if self.to not in (None, State.PROCESSING, State.RETRYING, State.FAILED):
@@ -260,7 +264,7 @@ class Park(Command):
     delivery_count: int = -1
     owner: str | None = None
     body_hash: bytes | None = None
-    """The hash to store if there is no entry. The command does not apply to an entry with another hash."""
+    """The hash to store with the copy. The command does not apply to an entry with another hash, except the caller's own claim."""
 
 
 @dataclass(kw_only=True, slots=True)

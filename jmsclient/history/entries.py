@@ -241,6 +241,7 @@ def _complete(stored: StoredEntry | None, command: Complete, now: float) -> tupl
         stored or _recreated_entry(command, now),
         state=State.JOINED if command.outcome == "joined" else State.COMPLETED,
         outcome=command.outcome,
+        body_hash=_latest_hash(stored, command),
         before=None,
         lease_until=now,
         updated_at=now,
@@ -262,6 +263,7 @@ def _release(stored: StoredEntry | None, command: Release, now: float) -> tuple[
         released = replace(
             stored or _recreated_entry(command, now),
             state=command.to,
+            body_hash=_latest_hash(stored, command),
             reason=command.reason,
             before=None,
             **_lease_fields(stored, command, now),
@@ -295,12 +297,13 @@ def _park(stored: StoredEntry | None, command: Park, now: float) -> tuple[Stored
     before = stored.to_entry(now) if stored else None
     if stored is not None and not _may_park(stored, command, now):
         return stored, Reply(done=False, entry=before)
-    parked = stored or replace(_recreated_entry(command, now), body_hash=command.body_hash)
+    parked = stored or _recreated_entry(command, now)
     if parked.state is not State.IN_DOUBT or parked.is_expired_join(now):
         parked = replace(
             parked,
             state=State.IN_DOUBT,
             reason=command.reason,
+            body_hash=_latest_hash(stored, command),
             before=None,
             by=command.token,
             lease_until=now,
@@ -316,7 +319,8 @@ def _park(stored: StoredEntry | None, command: Park, now: float) -> tuple[Stored
 
 
 def _may_park(stored: StoredEntry, command: Park, now: float) -> bool:
-    if stored.version != VERSION or (command.body_hash is not None and stored.body_hash not in (None, command.body_hash)):
+    is_own = stored.token == command.token and stored.state in UNFINISHED_STATES
+    if stored.version != VERSION or (not is_own and stored.body_hash not in (None, _latest_hash(stored, command))):
         return False
     if stored.state in (State.IN_DOUBT, State.FAILED):
         return True
@@ -394,6 +398,10 @@ If that owner completes the entry later, the parked copy is dropped.
 """
 UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
 """The states in which the owner has not finished with the message."""
+
+
+def _latest_hash(stored: StoredEntry | None, command: Complete | Release | Park) -> bytes | None:
+    return stored.body_hash if stored is not None and command.body_hash is None else command.body_hash
 
 
 def _next_fencing_token(stored: StoredEntry | None, now: float) -> int:

@@ -22,6 +22,17 @@ def test_only_the_memory_history_is_not_durable(history: DocumentHistory) -> Non
     assert history.durable is (type(history).__name__ != "MemoryHistory")
 
 
+@pytest.mark.rule("TR-47")
+@pytest.mark.parametrize("earlier", [None, b"e" * 32], ids=["no_hash", "earlier_hash"])
+def test_failure_stores_its_body_hash_and_a_brief_claim_returns_it(history: DocumentHistory, earlier: bytes | None) -> None:
+    failure = {"trigger": TRIGGER, "token": "a", "body_hash": b"f" * 32}
+    ends = [Complete(id="1", outcome="given_up", **failure), Release(id="2", to=State.FAILED, **failure), Park(id="3", **failure)]
+    history.exchange([Claim(trigger=TRIGGER, id=end.id, token="a", body_hash=earlier) for end in ends])
+    assert all(reply.done for reply in history.exchange(ends))
+    replies = history.exchange([Claim(trigger=TRIGGER, id=end.id, token="b", brief=True) for end in ends])
+    assert [reply.entry.body_hash for reply in replies] == [b"f" * 32] * 3
+
+
 @pytest.mark.rule("TR-41")
 def test_stored_entry_without_a_lease_cannot_be_taken_over_until_the_history_ttl_expires(
     history: DocumentHistory, forge: Forge

@@ -45,6 +45,7 @@ IDS = st.sampled_from(["1", "1", "1", "2"])
 TOKENS = st.sampled_from(["a", "b", "c"])
 LEASES = st.sampled_from([0.0, -10.0, 1000.0])
 OUTCOMES = st.sampled_from(["done", "dead_lettered", "failed", "joined"])
+HASHES = st.sampled_from([None, None, b"", b"\xff", b"\xfe" * 32])
 WORDS = st.sampled_from([None, "", "why", "=é"])
 
 COMMANDS = st.one_of(
@@ -58,11 +59,11 @@ COMMANDS = st.one_of(
         delivery_count=st.sampled_from([-1, 1, 7]),
         despite_loss=st.booleans(),
         owner=WORDS,
-        body_hash=st.sampled_from([None, None, b"", b"\xff", b"\xfe" * 32]),
+        body_hash=HASHES,
         decided=st.booleans(),
         failed_run=st.sampled_from([None, None, "", "a", "b", "c"]),
     ),
-    st.builds(Complete, trigger=st.just("t"), id=IDS, token=TOKENS, outcome=OUTCOMES),
+    st.builds(Complete, trigger=st.just("t"), id=IDS, token=TOKENS, outcome=OUTCOMES, body_hash=HASHES),
     st.builds(
         Release,
         trigger=st.just("t"),
@@ -71,6 +72,7 @@ COMMANDS = st.one_of(
         to=st.sampled_from([None, State.RETRYING, State.FAILED]),
         lease=LEASES,
         reason=WORDS,
+        body_hash=HASHES,
     ),
     st.builds(Renew, trigger=st.just("t"), id=IDS, token=TOKENS, lease=st.one_of(LEASES, st.none())),
     st.builds(
@@ -82,6 +84,7 @@ COMMANDS = st.one_of(
         reason=st.sampled_from(["abandoned", "resolver", "in_progress"]),
         delivery_count=st.sampled_from([-1, 1, 7]),
         owner=WORDS,
+        body_hash=HASHES,
     ),
     st.builds(
         Join,

@@ -177,10 +177,10 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
                 _encode_optional(command.failed_run),
             )
         case Complete():
-            return (command.outcome,)
+            return (command.outcome,) if command.body_hash is None else (command.outcome, command.body_hash)
         case Release():
             new_state = "" if command.to is None else command.to.value
-            return new_state, _microseconds(command.lease), _encode_optional(command.reason)
+            return new_state, _microseconds(command.lease), _encode_optional(command.reason), _encode_optional(command.body_hash)
         case Renew() | Abandon():
             return (_microseconds(command.lease),)
         case Park():

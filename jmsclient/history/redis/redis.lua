@@ -19,8 +19,8 @@
 -- Arguments of each verb (see `script_arguments` in encoding.py and the classes in commands.py)
 --   claim     lease, take_over, owner, body hash, decided, may claim after data loss, short reply, a dead letter's run token
 --             The verb claim_hashed has the same arguments, but each command's own body hash precedes its token.
---   complete  outcome
---   release   new state or '', lease, reason
+--   complete  outcome, and the body hash if there is one
+--   release   new state or '', lease, reason, body hash
 --   renew     lease
 --   abandon   lease
 --   park      reason, delivery count, owner, envelope, body hash
@@ -282,9 +282,10 @@ local function create_slow_verbs()
     local outcome, entry = template[1], load(key, token, template)
     if held_by_another(entry, token) then return refused_reply(entry, true) end
     if entry and (entry.s == 'completed' or entry.s == 'joined') then return owned_reply(entry, false) end
-    if not entry and add_compact(key, token, template) then return {1, 0, now, 1, token, false} end
+    if not entry and add_compact(key, token, template, template[2]) then return {1, 0, now, 1, token, false} end
     local current = ensure_entry(key, entry, token)
     call('HSET', key, 's', outcome == 'joined' and 'joined' or 'completed', 'o', outcome, 'l', NOW, 'u', NOW)
+    if template[2] then call('HSET', key, 'h', template[2]) end
     drop_previous(key, current)
     if current.p then unpark(key, template.index) end
     call('PEXPIRE', key, template.ttl)
@@ -319,6 +320,7 @@ local function create_slow_verbs()
     if not reason then call('HDEL', key, 'r') end
     local fields = {'s', to, 'l', lease, 'u', NOW}
     add_field(fields, 'r', reason)
+    add_field(fields, 'h', optional(template[4]))
     call('HSET', key, unpack(fields))
     set_expiry(key, entry, ttl)
     return owned_reply(current, before)
@@ -339,7 +341,8 @@ local function create_slow_verbs()
 
   local function may_park(entry, token, reason, hash)
     if not entry then return true end
-    if entry.v ~= VERSION or (hash and entry.h and entry.h ~= hash) then return false end
+    local is_own = entry.t == token and entry.s ~= 'in_doubt'
+    if entry.v ~= VERSION or (hash and entry.h and entry.h ~= hash and not is_own) then return false end
     if entry.s == 'in_doubt' or entry.s == 'failed' then return true end
     local is_free = entry.t == token or entry.locked <= now or reason == 'in_progress'
     return (entry.s == 'processing' or entry.s == 'retrying') and is_free
@@ -365,10 +368,8 @@ local function create_slow_verbs()
       parked_at = parked_at + 1
       local time = integer_text(parked_at)
       local fields = {'s', 'in_doubt', 'r', reason, 'l', NOW, 'u', NOW, 'y', token, 'e', envelope, 'd', count, 'p', time}
-      if not entry then
-        add_field(fields, 'w', owner)
-        add_field(fields, 'h', hash)
-      end
+      if not entry then add_field(fields, 'w', owner) end
+      add_field(fields, 'h', hash)
       call('HSET', key, unpack(fields))
       call('PERSIST', key)
       call('ZADD', index, time, key)
@@ -487,9 +488,9 @@ local function find_absent(from, to)
   for number = from, to do absent[KEYS[number]] = NO_ENTRY end
 end
 
--- Return whether a completed entry with this body hash gets the short reply.
+-- Return whether a completed entry with this body hash gets the short reply. The client compares a failed message's hash.
 local function is_known(template, stored_hash)
-  return template[7] == '1' and (not stored_hash or not template.hash or stored_hash == template.hash)
+  return template[7] == '1' and (not stored_hash or stored_hash == template.hash)
 end
 
 function verbs.claim(key, token, template)
@@ -527,7 +528,7 @@ end
 function verbs.complete(key, token, template)
   -- Only a first claim omits the fencing token, so such an entry also has no attempt count, previous entry or envelope.
   local values = redis.pcall('HMGET', key, 't', 's', 'v', 'c', 'f', 'h')
-  if values[1] ~= token or values[2] ~= 'processing' or values[3] ~= VERSION or values[5] then
+  if values[1] ~= token or values[2] ~= 'processing' or values[3] ~= VERSION or values[5] or template[2] then
     return get_slow_verbs().complete(key, token, template)
   end
   if add_compact(key, token, template, values[6]) then
