@@ -1,5 +1,8 @@
 """Document histories record processed messages to detect duplicates. Read `contract.py` first."""
 
+from typing import TYPE_CHECKING
+
+from jmsclient.errors import ConfigurationError
 from jmsclient.history.commands import Alike
 from jmsclient.history.contract import Claimed, DocumentHistory, HistoryTransaction, ParkedMessage, Sent
 from jmsclient.history.entries import (
@@ -35,6 +38,7 @@ __all__ = [
     "HistoryTransaction",
     "Park",
     "ParkedMessage",
+    "RedisHistory",
     "Release",
     "Renew",
     "Reply",
@@ -43,3 +47,20 @@ __all__ = [
     "State",
     "open_history",
 ]
+
+if TYPE_CHECKING:
+    from jmsclient.history.redis import RedisHistory
+else:
+
+    def __getattr__(name: str) -> type:
+        """Import `RedisHistory` at first use. Without redis, return a class that raises when used, so that `import *` works."""
+        if name != "RedisHistory":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        try:
+            from jmsclient.history.redis import RedisHistory
+        except ImportError:
+            return type(name, (), {"__init__": _require_redis, "from_url": _require_redis})
+        return RedisHistory
+
+    def _require_redis(*_: object, **__: object) -> None:
+        raise ConfigurationError("RedisHistory: the package redis is not installed; run: pip install 'jmsclient[redis]'")

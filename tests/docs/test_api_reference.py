@@ -38,7 +38,9 @@ def directives():
 def statements(module):
     path = ROOT.joinpath(*module.split("."))
     path = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
-    return ast.parse(path.read_text(encoding="utf-8")).body
+    body = ast.parse(path.read_text(encoding="utf-8")).body
+    lazy = [node for node in body if isinstance(node, ast.If) and node.orelse and ast.unparse(node.test) == "TYPE_CHECKING"]
+    return [child for node in lazy for child in node.body if isinstance(child, ast.ImportFrom)] + body
 
 
 def definition(module, name):

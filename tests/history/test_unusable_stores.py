@@ -1,12 +1,14 @@
 """A history refuses a file or a client with which it would give wrong answers."""
 
+import subprocess
+
 import fakeredis
 import pytest
 import redis
 
 from jmsclient import ConfigurationError, StoreFormatError
-from jmsclient.history import open_history
-from jmsclient.history.redis import RedisHistory
+from jmsclient.history import RedisHistory, open_history
+from tests.support.fork_server import PYTHON
 
 
 @pytest.mark.parametrize("missing", [1, 2000, 5000])
@@ -28,3 +30,47 @@ def test_file_that_ends_within_a_page_is_refused_and_left_unchanged(tmp_path, mi
 def test_redis_client_that_decodes_responses_is_refused(create):
     with create() as client, pytest.raises(ConfigurationError, match="decode_responses"):  # never connects
         RedisHistory(client)
+
+
+def errors_without(package, source):
+    """Run `source` in a new interpreter that lacks a package, and return the ConfigurationError of each of its `calls`."""
+    program = f"""
+import sys
+sys.modules[{package!r}] = None
+from jmsclient import ConfigurationError
+from jmsclient.history import *
+{source}
+for call in calls:
+    try:
+        call()
+    except ConfigurationError as error:
+        print(error)
+"""
+    result = subprocess.run([*PYTHON, "-c", program], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.splitlines()
+
+
+@pytest.mark.slow
+def test_redis_history_imports_without_redis_and_names_the_extra_when_used():
+    errors = errors_without(
+        "redis", "calls = [lambda: RedisHistory(None), lambda: RedisHistory.from_url('redis://history.invalid')]"
+    )
+    assert ["pip install 'jmsclient[redis]'" in error for error in errors] == [True, True]
+
+
+@pytest.mark.slow
+def test_fakeredis_without_lua_names_the_extra():
+    source = """
+import fakeredis
+from jmsclient import Worker
+from jmsclient.testing import Jms
+history, worker = RedisHistory(fakeredis.FakeRedis()), Worker()
+@worker.trigger("orders")
+def book(order: str): ...
+def run():
+    with Jms() as jms:
+        jms.run(worker, history=history)
+calls = [run, lambda: history.claim("orders", "1")]
+"""
+    assert ["pip install 'fakeredis[lua]'" in error for error in errors_without("lupa", source)] == [True, True]

@@ -11,7 +11,7 @@ from typing import Any
 
 import redis
 
-from jmsclient.errors import HistoryUnavailableError
+from jmsclient.errors import HistorySetupError, HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.failures import history_error
@@ -226,9 +226,17 @@ def _setting(connection: Any, name: str) -> str | None:
     return response[1].decode() if isinstance(response, list) and len(response) > 1 else None
 
 
+def lacks_scripts(error: BaseException | None) -> bool:
+    """Return whether the error says that the server has no EVAL or EVALSHA command."""
+    return str(error).lower().startswith(("unknown command 'eval", "unknown command `eval"))
+
+
 def translate_error(display_name: str, error: Exception) -> HistoryUnavailableError:
     if isinstance(error, redis.exceptions.OutOfMemoryError):
         return HistoryUnavailableError(f"history {display_name}: out of memory, nothing was written: {error}")
+    if lacks_scripts(error):
+        advice = "allow EVAL and EVALSHA, or for fakeredis run: pip install 'fakeredis[lua]'"
+        return HistorySetupError(f"history {display_name}: the server cannot run Lua scripts; {advice}")
     if isinstance(error, redis.exceptions.MovedError):
         return HistoryUnavailableError(
             f"history {display_name}: the keys moved to another node ({error}); a cluster needs a redis+cluster:// URL"

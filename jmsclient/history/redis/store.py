@@ -33,6 +33,7 @@ from jmsclient.history.redis.durability import (
     EvictionCheck,
     PersistenceCheck,
     WriteConfirmation,
+    lacks_scripts,
     translate_error,
 )
 from jmsclient.history.redis.encoding import (
@@ -75,13 +76,19 @@ T = TypeVar("T")
 class RedisHistory(PagedHistory):
     """A `DocumentHistory` on Redis or Valkey. Thread-safe.
 
+    It needs the extra `redis`. A worker usually gets a `redis://` URL instead. Use this class for a client that a URL cannot
+    describe, such as `fakeredis.FakeRedis()` in a test, which needs `fakeredis[lua]`.
+
     Args:
-        client: A `Servers` object, or a redis-py client without response decoding and retries. The history closes it.
+        client: A redis-py client without response decoding and retries. The history closes it.
         namespace: Separates the entries of unrelated workers. Pass the worker's name. Default: "default".
         display_name: The server's name in errors and events, without secrets.
         confirm: The confirmation that each write needs. Default: none.
         compact: Whether to store completed ids as compact entries. The history reads such entries in any case.
         operation_timeout: The client's time limit in seconds. The history uses it only to limit the wait for confirmations.
+
+    Raises:
+        ConfigurationError: The client decodes responses or is a cluster client, or the namespace is invalid.
     """
 
     durable = True
@@ -151,9 +158,12 @@ class RedisHistory(PagedHistory):
         if policy is not None and strict:
             raise ConfigurationError(self._eviction.warning_text(policy))
         if not self._servers.is_cluster:  # on a cluster, each trigger checks its own loss mark with its first message
-            with suppress(HistoryUnavailableError):
+            try:
                 # This command changes no entry, but makes the script check the loss mark.
                 self.exchange([Release(trigger="probe", id="probe", token=new_token())])
+            except HistoryUnavailableError as error:
+                if lacks_scripts(error.__cause__):
+                    raise
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         if not commands:
