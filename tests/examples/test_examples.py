@@ -23,7 +23,7 @@ pytestmark = pytest.mark.timeout(300)  # the first test may have to download the
 @pytest.mark.slow
 def test_examples_without_a_server_pass() -> None:
     migrations = ["replace_java_consumer", "from_celery", "from_stomp", "from_proton"]
-    assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", *migrations])
+    assert_tests_pass(["shop", "orders", "request_reply", "bridge", "java_producer", *migrations])
 
 
 @pytest.mark.real

@@ -1,0 +1,96 @@
+"""Run with `pytest examples/shop`. The tests need neither a broker nor Redis."""
+
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import fakeredis
+import pytest
+from shop_service import PAYMENTS, worker
+
+from jmsclient.history import RedisHistory
+from jmsclient.testing import Jms
+
+ORDER = {"id": 17, "cents": 900}
+
+
+@pytest.fixture(autouse=True)
+def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(Path(__file__).with_name("jmsclient.toml")))
+    monkeypatch.chdir(tmp_path)
+    PAYMENTS.mkdir()
+
+
+@pytest.fixture
+def printed(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Record the handlers' calls. Each prints one line."""
+    monkeypatch.setattr("shop_service.print", spy := Mock(), raising=False)
+    return spy
+
+
+@pytest.fixture
+def history(jms: Jms) -> Iterator[RedisHistory]:
+    with RedisHistory(fakeredis.FakeRedis(), namespace="shop") as history:
+        history.trust()  # this Redis is empty because it is new, not because it lost data
+        yield history
+        jms.stop()
+
+
+def test_a_new_order_is_charged(jms: Jms, history: RedisHistory) -> None:
+    jms.run(worker, history=history)
+    jms.send("orders", ORDER)
+    jms.settled()
+    assert (PAYMENTS / "17").read_text() == "paid"
+
+
+def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+    jms.run(worker, history=history)
+    jms.send("orders", ORDER)
+    jms.send("orders", ORDER)
+    jms.settled()
+    assert printed.call_count == 1
+
+
+@pytest.mark.parametrize(
+    ("payment", "charges", "parked"),
+    [(None, 1, 0), ("paid", 0, 0), ("pending", 0, 1)],
+    ids=["new", "duplicate", "in_doubt"],
+)
+def test_the_resolver_decides_after_a_crash(
+    jms: Jms, history: RedisHistory, printed: Mock, payment: str | None, charges: int, parked: int
+) -> None:
+    # A killed worker leaves a claim whose lease runs out, and perhaps a payment.
+    history.claim("queue:///orders", "17", source="key", lease=0.001)
+    if payment:
+        (PAYMENTS / "17").write_text(payment)
+    jms.run(worker, history=history)
+    jms.send("orders", ORDER)
+    jms.settled()
+    assert (printed.call_count, len(jms.in_doubt)) == (charges, parked)
+
+
+@pytest.mark.parametrize(
+    ("queue", "handled", "discarded"),
+    [("prices", 5, 0), ("telemetry", 1, 4)],
+    ids=["deliver_all", "deliver_current"],
+)
+def test_a_stop_follows_the_close_policy(
+    jms: Jms, history: RedisHistory, printed: Mock, queue: str, handled: int, discarded: int
+) -> None:
+    running = threading.Event()
+
+    def work_slowly(*_: object, **__: object) -> None:
+        if not running.is_set():
+            running.set()
+            time.sleep(1)  # the stop arrives during the first call
+
+    printed.side_effect = work_slowly
+    for number in range(5):
+        jms.send(queue, str(number), persistent=False)
+    jms.run(worker, history=history)
+    assert running.wait(30)
+    report = worker.stop()
+    assert printed.call_count == handled
+    assert sum(trigger.discarded for trigger in report.triggers) == discarded
