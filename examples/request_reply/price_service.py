@@ -1,4 +1,4 @@
-"""Answer requests for a price. See docs/examples/request-reply.md."""
+"""Answer requests for a price."""
 
 from jmsclient import Delivery, Worker
 

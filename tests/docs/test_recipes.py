@@ -22,10 +22,10 @@ BROKER = {"JMSCLIENT_URL": "embedded:?store=shop.db"}
 
 
 def test_periodic_job_that_runs_twice_is_handled_once(jmsclient: CommandLine) -> None:  # noqa: F811
-    send = blocks(ROOT / "docs/howto/periodic.md")[0].text.splitlines()[-1]
+    (send,) = [block.text.splitlines()[-1] for block in blocks(ROOT / "docs/howto/triggers.md") if "send reports" in block.text]
     for day in ("2030-01-01", "2030-01-01", "2030-01-02"):
         assert jmsclient(*shlex.split(send.replace("$day", day))[1:], **BROKER).returncode == 0
-    jmsclient.write("app.py", block_of("docs/howto/periodic.md", "app.py"))
+    jmsclient.write("app.py", block_of("docs/howto/triggers.md", "reports.py"))
 
     worker = jmsclient.start("run", "app:worker", **BROKER)
 

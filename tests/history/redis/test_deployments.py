@@ -31,7 +31,7 @@ Start = Callable[..., RedisServer]
 
 # -- users and TLS ----------------------------------------------------------------------------------------------------
 
-GUIDE = Path(__file__).parents[3] / "docs/reference/history.md"
+GUIDE = Path(__file__).parents[3] / "docs/howto/history.md"
 ACL_RULES = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
 
 
