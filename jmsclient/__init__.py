@@ -1,4 +1,11 @@
-"""JMS-style consumers for Python: the public API. Read `jms/connection.py` first, or `worker/` for triggers."""
+"""JMS-style consumers for Python: the public API. Read `jms/connection.py` first, or `worker/` for triggers.
+
+- The read-ahead buffer: `prefetch/buffer.py`, which `prefetch/intake.py` fills.
+- The close policies: `jms/receiving/consumer_core.py` for a consumer, and `trigger/pipeline/shutdown.py` for a trigger.
+- New, Duplicate and In Doubt: `trigger/decision.py`.
+- The Redis history: `history/redis/store.py`.
+- What a backend implements: `transport/contract.py`.
+"""
 
 from jmsclient.destination import (
     Destination,

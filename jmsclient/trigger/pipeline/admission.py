@@ -5,11 +5,11 @@ Requires the pipeline lock. Rules: TR-62, TR-67, TR-71.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.executor import HandlerExecutor
+from jmsclient.trigger.pipeline.batch_order import BatchOrder
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
+from jmsclient.trigger.pipeline.crash_guard import CrashGuard
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.failure_limit import FailureLimit
 from jmsclient.trigger.pipeline.flow_control import FlowControl
@@ -18,7 +18,7 @@ from jmsclient.trigger.pipeline.message_groups import MessageGroups
 from jmsclient.trigger.pipeline.parked import DecidedCopies
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown
-from jmsclient.trigger.pipeline.suspension import Suspension
+from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE, Suspension
 from jmsclient.trigger.pipeline.throttle import Throttle
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
@@ -43,7 +43,7 @@ class AdmissionControl:
         settlements: Settlements,
         *,
         claim_batcher: ClaimBatcher,
-        ready: Sequence[WorkItem | ResolverCall],
+        ready: list[WorkItem | ResolverCall],
         executor: HandlerExecutor,
         sends: PendingSends,
         decided: DecidedCopies,
@@ -52,6 +52,8 @@ class AdmissionControl:
         suspension: Suspension,
         shutdown: Shutdown,
         groups: MessageGroups,
+        batch_order: BatchOrder | None,
+        crash_guard: CrashGuard | None,
         one_per_commit: bool,
     ) -> None:
         declaration = context.declaration
@@ -77,6 +79,8 @@ class AdmissionControl:
         self._flow_control = flow_control
         self._suspension = suspension
         self._shutdown = shutdown
+        self._batch_order = batch_order
+        self._crash_guard = crash_guard
         self.one_per_commit = one_per_commit
         self.throttle = Throttle(context, groups) if declaration.rate_limit or declaration.batch_wait else None
         self.failure_limit = FailureLimit(context, suspension)
@@ -87,6 +91,8 @@ class AdmissionControl:
 
     def take(self, now: float) -> None:
         """Take the messages that may run now, and request more."""
+        if self._crash_guard is not None:
+            self._crash_guard.update()
         if (throttle := self.throttle) is not None:
             throttle.wake_at = None
         if self.is_paused():
@@ -127,6 +133,28 @@ class AdmissionControl:
             if self._may_take_decided():
                 self._take_decided(min(offered - len(arrivals), self.free_slots()), may_run)
 
+    def after_decisions(self) -> None:
+        """Hold back the New messages that may not start yet, and adapt the window to what the history has answered."""
+        if self._shutdown.requested:
+            self._shutdown.store_unstarted(self._ready)
+        if self._batch_order is not None:
+            self._batch_order.restrict(self._ready)
+        if self._crash_guard is not None:
+            self._crash_guard.update()
+        self._flow_control.fit_window(self._ready)
+
+    def after_settlements(self) -> None:
+        """Give up the messages and permits that the lane will not use, and resume fetching between transactions."""
+        if RETRY_FAILURE in self._suspension:
+            self._suspension.release_after_failures()
+        if self.one_per_commit:
+            if self._intake.buffer.checked_out or self._claim_batcher.waiting or self._in_flight.running:
+                self._suspension.lane_group.occupied()
+            elif self._owed or not self._decided:  # otherwise a decided message goes first
+                self._demand.resume(Pause.TRANSACTION)
+        if self.throttle is not None:
+            self.throttle.refund_unused(self._ready)
+
     def _begin_key_order(self, admitted: list[Arrival]) -> None:
         """Leave the first grouped messages to the next iteration, which takes them in their keys' order."""
         self._intake.wake_on_every_batch = True
@@ -164,11 +192,6 @@ class AdmissionControl:
         self._demand.pause(Pause.TRANSACTION)
         if self._intake.buffer.granted:
             self._flow_control.drain()
-
-    def fetch_between_commits(self) -> None:
-        """Resume fetching in an idle `one_per_commit` lane, unless a decided message goes first."""
-        if self._owed or not self._decided:
-            self._demand.resume(Pause.TRANSACTION)
 
     def free_slots(self) -> int:
         """Return how many more messages the handlers could take."""

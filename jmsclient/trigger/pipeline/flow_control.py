@@ -24,6 +24,7 @@ from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
 from jmsclient.trigger.state.rate_limiter import RateLimiter
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 PACING_PERIOD = 1.0
 """The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
@@ -76,7 +77,8 @@ class FlowControl:
     """Requests messages from the broker and releases those buffered for too long.
 
     `idle_timeout` is the number of seconds after which messages that no handler has taken are released, or 0 for never. It does not
-    apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt.
+    apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt. `waiting` returns
+    the messages that wait for a retry, a lease or their release.
     """
 
     def __init__(
@@ -84,7 +86,10 @@ class FlowControl:
         context: TriggerContext,
         capabilities: Callable[[], Capabilities],
         idle_timeout: float,
-        session_window: SessionWindow | None = None,
+        session_window: SessionWindow | None,
+        *,
+        history_status: HistoryStatus,
+        waiting: Callable[[], list[Arrival]],
     ) -> None:
         declaration = context.declaration
         name = declaration.name
@@ -104,7 +109,9 @@ class FlowControl:
             rate_limiter=context.rate_limiter,
             receives_ahead=session_window is not None and session_window.plan.may_receive_ahead,
         )
-        self.session_window = session_window
+        self._history_status = history_status
+        self._waiting = waiting
+        self._session_window = session_window
         if session_window is not None:
             intake.resize(session_window.plan.minimum)
         self._rate_limited = context.rate_limiter is not None
@@ -125,15 +132,17 @@ class FlowControl:
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
             self.drain()
 
-    def fit_window(self, history: HistoryStatus, waiting: Iterable[Arrival]) -> None:
-        """Resize a `SessionWindow`. `waiting` are the messages that wait for a retry, a lease or their release."""
-        window, buffer = self.session_window, self._intake.buffer
-        assert window is not None
+    def fit_window(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
+        """Resize a `SessionWindow`, given the calls that are about to start."""
+        if (window := self._session_window) is None:
+            return
+        window.observe(ready)
+        buffer = self._intake.buffer
         if self._pacer.is_active and not self._rate_limited and self._intake.keeps_groups:
             self._pacer.is_active, buffer.max_prefetched = False, window.plan.limit  # a consumer without demand loses its groups
             self._intake.top_up()
         received_ahead = window.receives_ahead
-        size = window.fit(history, sum(id(arrival) in buffer.checked_out for arrival in waiting))
+        size = window.fit(self._history_status, sum(id(arrival) in buffer.checked_out for arrival in self._waiting()))
         if size != buffer.window:
             self._intake.resize(size)
         if received_ahead and not window.receives_ahead and buffer.granted:

@@ -6,6 +6,7 @@ Requires the pipeline lock. Rules: TR-37.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 
 from jmsclient.trigger.execution.batch import HandlerJob, Job, WorkBatch
 from jmsclient.trigger.execution.executor import HandlerExecutor
@@ -42,6 +43,7 @@ class CallResults:
     ) -> None:
         self._clock = context.clock
         self._counters = context.counters
+        self._stop_flags = context.stop_flags
         self._has_batches = context.declaration.batch > 1
         self._counts_failures = context.declaration.suspend_after is not None
         self._in_flight = in_flight
@@ -53,12 +55,12 @@ class CallResults:
         self._shutdown = shutdown
         self._durations = durations
 
-    def collect_calls(self, limit: int | None) -> None:
-        """Act on up to `limit` of the handler and resolver calls that have ended."""
+    def collect_calls(self, iteration_seconds: Sequence[float]) -> None:
+        """Act on the calls that have ended, in groups that suit the durations of the loop's recent iterations."""
         succeeded: list[WorkItem] = []
         sending: list[HandlerJob] = []
         other_jobs: list[Job] = []
-        jobs = self._executor.collect(limit)
+        jobs = self._executor.collect(None if self._stop_flags.stopping else self._executor.group_limit(iteration_seconds))
         if self._has_batches:
             jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
         for job in jobs:
