@@ -324,7 +324,8 @@ def parse_destination(value: str | Destination) -> Destination:
     """Parse a destination.
 
     `queue:///Q`, `queue://Q` and `queue://QM/Q` are equal; only IBM MQ uses the queue manager. Flags accept IBM MQ's
-    administration names and numbers. `jndi=true`, `targetClient` and `vendor.NAME` are for Java clients.
+    administration names and numbers: `RAALD` (-1 `AS_Q_DEF` or `AS_TOPIC_DEF`, 0 `DISABLED`, 1 `ENABLED`) and `RACP`
+    (1 `DELIVER_CURRENT`, 2 `DELIVER_ALL`). `jndi=true`, `targetClient` and `vendor.NAME` are for Java clients.
 
     Args:
         value: A URI, a queue name, or a destination, which is returned unchanged.

@@ -48,7 +48,8 @@ class DefaultReadAhead(Enum):
     DISABLED = "disabled"
     """Read ahead is off, even if the client requests it."""
     UNKNOWN = "unknown"
-    """The broker reports no default, which counts as NO."""
+    """The broker reports no default, which counts as NO. IBM MQ reports none for a topic, a wrapped factory, or a channel with an
+    exit."""
 
 
 Choice = TypeVar("Choice", bound=str)
@@ -120,7 +121,8 @@ class ConnectionOptions:
     """The less common settings of a connection."""
 
     default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN
-    """The read ahead default for brokers that report none."""
+    """The read ahead default for brokers that report none. On IBM MQ, "disabled" always applies, and "yes" counts as
+    `obey_defreada=yes`."""
 
     def __post_init__(self) -> None:
         _convert_read_ahead(self)

@@ -66,6 +66,11 @@ class HistoryTransaction:
 
     A handler requests it by annotation, uses it only during its call, and neither commits nor rolls back. The worker commits
     after the handler returns, and rolls back if the handler raises or another owner has claimed the message.
+
+    The transaction keeps the connection's isolation level and durability, and the history's own use READ COMMITTED. Autocommit is
+    off meanwhile. Connections are reused, so session settings and temporary tables outlive the call. On PostgreSQL, other workers
+    find a stalled transaction by its `application_name`, so do not change that. A SQLAlchemy session's `after_commit` event fires
+    once the worker's commit is confirmed, but also at the handler's own `commit()`, which commits nothing.
     """
 
     __slots__ = ("after_end", "connection")

@@ -137,6 +137,8 @@ class MessageConsumer:
     def quiesce(self) -> int:
         """Stop fetching. `receive` then returns the buffered messages, and returns None at once when the buffer is empty.
 
+        RabbitMQ 3 cannot confirm that it has stopped sending, so later arrivals may be discarded.
+
         Returns:
             The number of buffered messages.
 
@@ -146,7 +148,7 @@ class MessageConsumer:
         return self._core.quiesce()
 
     def close(self, *, immediate: bool = False, timeout: Timeout = PER_CALL) -> CloseReport:
-        """Stop fetching and release the kept messages to the broker. Idempotent.
+        """Stop fetching and release the kept messages to the broker. A further call reports zeros.
 
         Taken messages, which read ahead has already acknowledged, go to the listener first if the close policy is DELIVER_ALL.
         Otherwise, or without a listener, they are discarded and logged.

@@ -254,6 +254,9 @@ class Session:
     def create_browser(self, destination: str | Queue, selector: str | None = None) -> QueueBrowser:
         """Create a browser, which reads a queue's messages without consuming them.
 
+        Each loop starts at the head of the queue, and skips delayed and uncommitted messages and those that a consumer holds.
+        A browser fetches 100 messages at a time, so it may show a consumed one. With `readAheadAllowed=NO`, it fetches singly.
+
         Args:
             destination: A queue name, a URI or a destination.
             selector: A JMS selector that messages must match.

@@ -47,6 +47,9 @@ class OutboxInterceptor(Protocol):
 class Outbox:
     """Stores messages in your database transaction, so that they are sent if and only if it commits. Thread-safe.
 
+    For the order of a key, all spellings of a destination count as one, and so do all routing keys of a RabbitMQ exchange.
+    `jmsclient.outbox.schema(dialect)` returns the SQL of the tables, for a migration tool.
+
     Args:
         database: How the relay reaches the database: a `postgresql://…`, `mysql://…` or `sqlite:PATH` URL, a SQLAlchemy Engine or
             AsyncEngine, a function that returns a driver's connection, or a `SqlHistory`. A process that only sends can omit it.

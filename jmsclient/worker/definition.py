@@ -75,7 +75,8 @@ class TriggerSettings(TypedDict, total=False):
     trigger until `monitor` returns True or `RunningTrigger.resume` is called."""
     suspend_after: int | None
     """Suspend the trigger after this many messages in a row have finally failed, until `monitor` returns True or
-    `RunningTrigger.resume` is called. Default: None."""
+    `RunningTrigger.resume` is called. A message counts once, however often it is retried. A success or a resume resets the count.
+    At the limit, the trigger waits up to 5 seconds for a running message to succeed. Default: None."""
     enabled: bool
     """With False, the trigger starts disabled, and opens no consumer until it is resumed. Default: True."""
     max_deliveries: int
@@ -88,8 +89,8 @@ class TriggerSettings(TypedDict, total=False):
     ordered: bool
     """With one handler, whether later messages wait behind one that awaits a retry or runs in another worker. Default: True."""
     order_by: str | bool | Callable[..., Any] | None
-    """Messages with the same value of this property run in order. True means "JMSXGroupID". May be a function, as for
-    `id_from`. Default: None."""
+    """Messages with the same value of this property run in order. True means "JMSXGroupID". May be a function or an
+    expression, as for `id_from`, but a property with exactly this name wins. Default: None."""
     prefetch: int | None
     """The maximum number of buffered and running messages that the trigger holds. Default: adaptive."""
     batch: int
@@ -100,7 +101,8 @@ class TriggerSettings(TypedDict, total=False):
     """How long to wait for a batch to fill. Default: 0."""
     id_from: str | Callable[..., Any] | None
     """The business key for duplicate detection: a JMESPath expression such as "body.order_id", a path such as
-    "xpath:Header/Id", or a function of the message or its body. Default: the `uuid` property, else the message id."""
+    "xpath:Header/Id", or a function of the message or its body. An expression can use `body`, `properties`, `correlation_id`,
+    `message_id` and `type`. Default: the `uuid` property, else the message id."""
     decode: Callable[[Message], Any] | None
     """A function that returns a message's body and does not block, such as those of `jmsclient.decoders`. Plain data from it is
     validated against the handler's annotation, and any other object is passed as it is. Default: None."""
@@ -109,11 +111,12 @@ class TriggerSettings(TypedDict, total=False):
     Doubt. Default: None.
     """
     rate_limit: str | None
-    """The maximum rate at which this process starts messages, such as "10/s", "100/m" or "1000/h". Default: None."""
+    """The maximum rate at which this process starts messages, such as "10/s", "100/m" or "1000/h". A retry that finds every
+    handler busy starts late, so two calls can be closer together. Default: None."""
     middleware: Sequence[Middleware]
     """The middleware around handler calls and sends. It runs inside the worker's middleware, and the first entry is outermost."""
     monitor: Callable[[], bool] | None
-    """Returns True when a trigger suspended by `on_retry_failure` or `suspend_after` may resume."""
+    """A plain function that returns True when a trigger suspended by `on_retry_failure` or `suspend_after` may resume."""
     transacted: bool
     """Commit each call's sends and acknowledgement in one broker transaction, or roll back if it raises. The handler may take a
     `Session`, or an `aio.Session` if it is async. Default: False."""

@@ -13,7 +13,8 @@ class StopReport:
     """The result of stopping a worker."""
 
     triggers: tuple[TriggerReport, ...]
-    """For each trigger, the numbers of `finished`, `released`, `discarded` and `unfinished` messages."""
+    """For each trigger, the numbers of `finished`, `released`, `discarded` and `unfinished` messages. A read ahead message
+    that was neither handled nor stored is `unfinished` if either was under way, and otherwise `discarded`."""
     errors: tuple[BaseException, ...] = ()
     """The errors that ended a trigger or occurred during the stop."""
 

@@ -70,7 +70,7 @@ class Worker:
         name: The service's name, and its namespace in a history URL. Give a history object the same `namespace`.
         history: A history URL or object. None disables duplicate detection regardless of the settings.
         grace: Seconds that handlers get when the worker stops. Default: 30, but no limit for read ahead messages, which the
-            broker cannot redeliver.
+            broker cannot redeliver. The 30 seconds then count from the end of the last such message's handler.
         lifespan: Takes the worker or nothing, and returns a plain or async context manager that is entered around the run.
         middleware: Runs around every handler, the first outermost.
         outbox: An application `Outbox` whose messages the worker relays.
@@ -122,6 +122,11 @@ class Worker:
 
         The handler and resolver may be `async def`. All triggers share one event loop, which inside `async with worker` is the
         application's. A handler that outlasts the grace period is cancelled, and its message is In Doubt when redelivered.
+
+        A handler is any callable except a class or a generator. A parameter with a default keeps it if another parameter takes
+        the body, or if the handler takes a `Message` and the default is a non-empty string or a number. A handler that takes a
+        blocking `Session` gets its own event loop, unless the application or an async lifespan provides the loop. `sys.exit()` in
+        a task fails only the call that awaits it. After `os.fork()`, the child exits when the handler ends, without flushing.
 
         Args:
             destination: A queue name, a URI or a destination.
@@ -244,8 +249,8 @@ class Worker:
         """Stop gracefully: finish running handlers, release buffered messages and close everything. Idempotent.
 
         Read ahead messages are handled first, because the broker cannot redeliver them. Any left at the timeout are logged. If
-        another thread is in `run`, this waits for it. An interruption such as KeyboardInterrupt ends the wait and propagates
-        after the cleanup.
+        failures have suspended their trigger, each gets one attempt. If another thread is in `run`, this waits for it. An
+        interruption such as KeyboardInterrupt ends the wait and propagates after the cleanup.
 
         Args:
             timeout: Seconds that handlers get. Default: the worker's `grace`.
