@@ -23,8 +23,7 @@ BROKERS = {
 _BEGINS = "### As measured\n"
 _ENDS = "\n## Broker quirks\n"
 _HEAD = """
-These results come from [`jmsclient probe`](../howto/other-brokers.md). "Refused" means that jmsclient disables the feature.
-On RabbitMQ 4, even an uncounted release [uses up the delivery limit](#broker-quirks).
+These results come from [`jmsclient probe`](#probe-another-broker). "Refused" means that jmsclient disables the feature.
 
 """
 _YES = {True: "yes", False: "no"}
@@ -33,8 +32,8 @@ ROWS: dict[str, tuple[str, dict[Any, str]]] = {
     "topics": ("topics", {True: "yes", False: "refused"}),
     "durable_subscriptions": ("durable subscriptions", {True: "yes", False: "refused"}),
     "shared_subscriptions": ("shared subscriptions", {True: "yes", False: "refused"}),
-    "selectors": ("selectors", {True: "yes", False: "refused: it would echo and ignore them"}),
-    "browse": ("browsing", {True: "yes", False: "refused: it would consume"}),
+    "selectors": ("selectors", {True: "yes", False: "refused"}),
+    "browse": ("browsing", {True: "yes", False: "refused"}),
     "delayed_delivery": ("delayed delivery", {True: "yes", False: "refused"}),
     "delivery_count": (
         "delivery count",
@@ -46,24 +45,22 @@ ROWS: dict[str, tuple[str, dict[Any, str]]] = {
         {"raised": "yes", "not_raised": "no", "unspecified": "sometimes"},
     ),
     "reject": (
-        "a dead letter (`reject`)",
+        "a rejected message is",
         {
-            "dead_letter": "to the error queue at once",
-            "until_limit": "is counted and offered again, until the queue's limit",
-            "requeue": "is offered again for ever",
-            "discard": "is dropped",
-            None: "is dropped, or as a policy says",
+            "dead_letter": "dead-lettered",
+            "until_limit": "redelivered until the queue's limit",
+            "requeue": "redelivered forever",
+            "discard": "dropped",
+            None: "dropped, or as a policy says",
         },
     ),
     "order": ("messages keep their order", _YES),
     "order_of_mixed_persistence": ("persistent and non-persistent messages keep their common order", _YES),
     "priorities": ("messages are delivered in priority order", _YES),
-    "drain": ("credit can be drained", {"yes": "yes", "may_miss": "yes, and it may miss a message", "no": "no"}),
     "keeps_returned": ("released messages reach other consumers at once", {True: "no: when its link is closed", False: "yes"}),
-    "counts_down": ("the broker sends the remaining time to live", _YES),
     "releases_unheard": (
-        "a message to a topic without subscribers",
-        {True: "is discarded unconfirmed; the send succeeds", False: "is confirmed and discarded"},
+        "a message to a topic without subscribers is",
+        {True: "discarded unconfirmed; the send succeeds", False: "discarded"},
     ),
 }
 """What is told of each finding: the words for its answers."""

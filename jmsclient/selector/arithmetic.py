@@ -4,7 +4,7 @@ An exact number is a Java long: sums and products wrap at 64 bits, and division 
 Java double. In a mixed operation, the long is converted to a double first.
 
 No operation raises. A non-numeric operand or a division by zero makes the result unknown (None). Every comparison between values of
-different types is false. See Jakarta Messaging 3.1 sections 3.8.1.1 and 3.8.1.2, and docs/reference/selectors.md.
+different types is false. See Jakarta Messaging 3.1 sections 3.8.1.1 and 3.8.1.2, and docs/howto/messages.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A condition's closure returns True, False, or None for unknown (Jakarta Messaging 3.1 section 3.8.1.2). It raises only if the reader
 does. The closures run for every message, so the common comparison of an identifier with a literal has specialized versions. See
-also docs/reference/selectors.md.
+also docs/howto/messages.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests the broker quirks that docs/reference/brokers.md lists (IF-11, IF-18, IF-29)."""
+"""Tests the broker quirks that the client adapts to (IF-11, IF-18, IF-29)."""
 
 from __future__ import annotations
 

@@ -8,27 +8,14 @@ from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "brokers.md").read_text(encoding="utf-8")
 BACKED_BY = {
-    "send, receive, every acknowledge mode but TRANSACTED": [
-        "test_each_message_kind_round_trips",
-        "test_received_messages_are_acknowledged_automatically",
-        "test_individual_acknowledge_covers_only_one_message",
-        "test_recover_marks_message_as_redelivered",
-    ],
     "transactions": ["test_transactions_commit_and_roll_back_if_supported", "test_commit_without_response_is_in_doubt"],
     "selectors": ["test_selector_filters_messages_if_supported"],
     "browsing": ["test_browser_lists_messages_without_consuming_if_supported", "test_browser_raises_on_connection_loss"],
     "topics": ["test_topic_delivers_to_all_current_subscribers", "test_missing_queue_or_exchange_raises_on_broker_j"],
     "durable subscriptions": ["test_durable_subscription_keeps_messages_until_unsubscribe"],
     "shared subscriptions": ["test_shared_subscription_delivers_each_message_once"],
-    "`unsubscribe` of a shared durable subscription without a client id": [
-        "test_shared_durable_subscription_persists_until_unsubscribe"
-    ],
     "temporary destinations": ["test_temporary_queue_delivers_and_can_be_deleted"],
     "`no_local`": ["test_no_local_skips_messages_from_same_connection"],
-    "`redelivery_delay` of a session": [
-        "test_recover_applies_session_redelivery_delay",
-        "test_closing_consumer_cancels_redelivery_delay",
-    ],
     "with `prefetch=1`, later messages wait behind a failed one": ["test_failing_listener_is_retried_with_backoff"],
     "delayed delivery": ["test_delivery_delay_is_applied_if_supported"],
     "delivery count": [
@@ -39,40 +26,25 @@ BACKED_BY = {
         "test_consumer_close_releases_unread_messages",
         "test_unread_prefetch_is_requeued_in_order",
     ],
-    "a dead letter (`reject`)": ["test_rejected_message_follows_broker_reject_capability", "a_dead_letter_does_what_reject_says"],
+    "a rejected message is": ["test_rejected_message_follows_broker_reject_capability", "a_dead_letter_does_what_reject_says"],
     "persistent and non-persistent messages keep their common order": ["test_mixed_persistence_keeps_order_if_supported"],
-    "read ahead from a queue declared `persistence=NON`": [
-        "test_deliver_all_delivers_every_taken_message_to_listener",
-        "test_non_persistent_read_ahead_requests_presettled_transfers",
-        "test_presettling_is_not_requested_if_close_would_lose_messages",
-    ],
     "`at_most_once=True`: closing the consumer loses": ["test_at_most_once_close_loses_bounded_number_of_messages"],
     "a client id is exclusive to one connection": ["test_client_id_is_exclusive_to_one_connection"],
+    "`unsubscribe` of a shared durable subscription without a client id": [
+        "test_shared_durable_subscription_persists_until_unsubscribe"
+    ],
     "without permission for a destination": [
         "test_unauthorized_access_raises_promptly_and_keeps_session_usable",
         "test_unauthorized_link_raises_and_keeps_session_usable",
         "test_unauthorized_send_raises_and_consumers_continue",
         "test_missing_or_forbidden_queue_raises_and_keeps_session_usable",
     ],
-    "[administration](../howto/administration.md)": [
-        "test_move_reports_moved_and_refused_ids",
-        "test_move_skips_messages_held_by_consumers",
-        "test_move_preserves_content_and_order",
-        "test_invalid_administration_call_raises_with_reason",
-    ],
     "`receive(0)`": ["test_zero_timeout_receive_polls_broker_if_drain_is_supported"],
     "a lost connection raises delivery counts": ["test_delivery_count_after_connection_loss_depends_on_broker"],
     "messages keep their order": ["test_probe_results_match_documented_measurements"],
     "messages are delivered in priority order": ["test_probe_results_match_documented_measurements"],
-    "credit can be drained": ["test_probe_results_match_documented_measurements"],
     "released messages reach other consumers at once": ["test_probe_results_match_documented_measurements"],
-    "the broker sends the remaining time to live": ["test_probe_results_match_documented_measurements"],
-    "a message to a topic without subscribers": ["test_probe_results_match_documented_measurements"],
-    "**Artemis**": ["test_delivery_count_after_connection_loss_depends_on_broker"],
-    "**Qpid Broker-J**": [
-        "test_delivery_count_after_connection_loss_depends_on_broker",
-        "test_delivery_delay_is_applied_if_supported",
-    ],
+    "a message to a topic without subscribers is": ["test_probe_results_match_documented_measurements"],
     "**ActiveMQ Classic**": [
         "test_unread_messages_are_returned_by_detach_if_release_is_counted",
         "test_unread_prefetch_is_requeued_in_order",

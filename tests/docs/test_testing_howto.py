@@ -17,4 +17,4 @@ def test_example_tests_in_the_testing_howto_pass(tmp_path: Path) -> None:
     for block in blocks(PAGE):
         if block.file is not None:
             (tmp_path / block.file).write_text(block.text, encoding="utf-8")
-    assert "7 passed" in run_pytest(tmp_path)
+    assert "5 passed" in run_pytest(tmp_path)

@@ -6,7 +6,7 @@ from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, wait_until
 
 OBJECT_AS_BYTES = {f"{route} object: body was 'object', is 'serialised bytes'" for route in ("saved", "parked")}
-"""The one difference that docs/reference/jvm.md allows. JMS can create an ObjectMessage only from a deserialised object."""
+"""The one difference that docs/howto/jms-providers.md allows. JMS can create an ObjectMessage only from a deserialised object."""
 
 
 def copies_by_route(stage, send, receive):

@@ -1,9 +1,9 @@
-"""Follows docs/howto/flask.md: migrates the database, places an order, runs the worker, and runs the page's tests."""
+"""Follows the Flask example's README: migrates the database, places an order, runs the worker, and runs the tests."""
 
 from __future__ import annotations
 
-import re
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
@@ -18,11 +18,12 @@ from tests.support.pytest_runner import run_pytest
 
 pytestmark = pytest.mark.slow
 
-BLOCKS = blocks(ROOT / "docs" / "howto" / "flask.md")
+EXAMPLE = ROOT / "examples" / "flask"
+BLOCKS = blocks(EXAMPLE / "README.md")
 
 
 def commands(program: str) -> list[list[str]]:
-    """Return the arguments of the page's shell lines that call a program."""
+    """Return the arguments of the README's shell lines that call a program."""
     lines = [shlex.split(line) for block in BLOCKS if block.language == "shell" for line in block.text.splitlines()]
     return [arguments for name, *arguments in lines if name == program]
 
@@ -35,17 +36,12 @@ def python(folder: Path, program: str) -> None:
 def test_flask_application_migrates_runs_and_passes_its_tests(jmsclient: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
     monkeypatch.delenv("DATABASE_URL", raising=False)
     folder = jmsclient.folder
-    files = {block.file: block.text for block in BLOCKS if block.file is not None}
-    files |= dict(match.groups() for block in BLOCKS if (match := re.fullmatch(r":caption: (\S+)\n\n(.*)", block.text, re.DOTALL)))
-    init, *migrate = commands("alembic")
+    shutil.copytree(EXAMPLE, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.db*"))
+    migrate = commands("alembic")
     ((*_, order),) = commands("curl")
     program = f"""
-import pathlib
 from alembic.config import main
 
-main({init!r})
-for name, text in {files!r}.items():
-    pathlib.Path(name).write_text(text, encoding="utf-8")
 for arguments in {[*migrate, ["check"]]!r}:
     main(arguments)
 
