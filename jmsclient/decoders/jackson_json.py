@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
@@ -20,6 +21,9 @@ from jmsclient.message.typed_bodies import convert_content
 
 _fields = cache(sent_fields)
 _PYDANTIC_TIMES = {word + cls.__name__.title(): cls for word in ("Aware", "Naive", "Past", "Future") for cls in (date, datetime)}
+_DURATION = re.compile(r"(-?)P(?=.*\d)(?:(-?\d{1,19})D)?(?:T(?:(-?\d{1,19})H)?(?:(-?\d{1,19})M)?(?:(-?\d{1,19}(?:\.\d{1,9})?)S)?)?")
+"""A `Duration`, or a `Period` of days. Java gives each part its own sign, as in PT-1H-30M."""
+_NANOSECONDS = re.compile(r"(?<=\.\d{6})\d+")
 
 
 def jackson(body_type: Any) -> Decoder:
@@ -55,7 +59,10 @@ def _adapt(value: Any, hint: Any, alias: Any = None) -> Any:
         elif callable(alias) and not hasattr(kind, "__pydantic_config__"):  # a dataclass inherits the aliases of its model
             fields = {alias(key): field for key, field in fields.items()}
         other = Any if fields else (Any, *get_args(kind))[-1]
-        return {key: _adapt(item, fields.get(key, other), alias) for key, item in _renamed(value, fields).items()}
+        adapted = {key: _adapt(item, fields.get(key, other), alias) for key, item in _renamed(value, fields).items()}
+        key_type = Any if fields else (*get_args(kind), Any)[0]
+        has_time_keys = not fields and any(each in (datetime, time, timedelta) for each in _kinds(key_type))
+        return {_adapt(key, key_type): item for key, item in adapted.items()} if has_time_keys else adapted
     if isinstance(value, list) and (arguments := next(filter(None, map(get_args, kinds)), ())):
         is_fixed = len(arguments) == len(value) and ... not in arguments
         return [_adapt(item, arguments[index if is_fixed else 0], alias) for index, item in enumerate(value)]
@@ -73,6 +80,11 @@ def _single_value(value: Any, kinds: list[Any]) -> Any:
     if kind in (datetime, date, timedelta) and type(value) in (int, Decimal):
         span = timedelta(microseconds=int(value * (1000 if type(value) is int else 10**6)))  # a Date, or else an Instant
         return span if kind is timedelta else EPOCH.date() + span if kind is date and not span % timedelta(1) else EPOCH + span
+    if timedelta in kinds and isinstance(value, str) and (match := _DURATION.fullmatch(value)):
+        seconds = sum(Decimal(part or 0) * unit for part, unit in zip(match.groups()[1:], (86400, 3600, 60, 1), strict=True))
+        return timedelta(microseconds=int((-seconds if match[1] else seconds) * 10**6))
+    if kind is not None and isinstance(value, str):
+        return _NANOSECONDS.sub("", value)  # msgspec would round them, and the end of a day would become the next day
     if kind in (datetime, date, time) and isinstance(value, list):
         kind = date if len(value) == 3 and date in kinds else kind
         return kind(*value[:-1], value[-1] // 1000) if len(value) == (4 if kind is time else 7) else kind(*value)

@@ -44,6 +44,21 @@ MODELS = {
         (bytes, '"AQL//g=="', b"\x01\x02\xff\xfe"),
         (timedelta, "90.500000000", timedelta(seconds=90.5)),
         (timedelta, "90500", timedelta(seconds=90.5)),
+        (timedelta, '"PT0S"', timedelta(0)),
+        (timedelta, '"PT1H30M"', timedelta(minutes=90)),
+        (timedelta, '"PT8760H0.000001999S"', timedelta(days=365, microseconds=1)),
+        (timedelta, '"PT23H59M59.999999999S"', timedelta(days=1, microseconds=-1)),
+        (timedelta, '"PT-1H-30M-0.5S"', -timedelta(minutes=90, seconds=0.5)),
+        (timedelta, '"PT-0.000001999S"', timedelta(microseconds=-1)),
+        (timedelta, '"-P2DT-6H"', timedelta(hours=-42)),
+        (timedelta | None, '"P-3D"', timedelta(days=-3)),
+        (dict[timedelta, int], '{"PT-1H":1}', {timedelta(hours=-1): 1}),
+        (dict[time, int], '{"23:59:59.999999999":1}', {time.max: 1}),
+        (time, '"23:59:59.999999999"', time.max),
+        (time, '"23:59:59.9999999Z"', time.max.replace(tzinfo=UTC)),
+        (datetime, '"2026-01-31T23:59:59.999999999"', datetime.combine(date(2026, 1, 31), time.max)),
+        (datetime, '"2026-01-31T23:59:59.999999999+01:00"', datetime.fromisoformat("2026-01-31T23:59:59.999999+01:00")),
+        (str, '"0.123456789"', "0.123456789"),
         (date, "5097600000", date(1970, 3, 1)),
         (tuple[datetime, float], "[5097600000,0.1]", (MARCH, 0.1)),
         (Page[datetime], '{"pageItems":[5097600000]}', Page([MARCH])),
@@ -130,3 +145,10 @@ class Line:
 
 def test_class_that_is_defined_after_its_model_is_translated():
     assert jackson(Order)(Message('{"orderLines":[{"paidAt":5097600000}]}')).order_lines[0].paid == MARCH
+
+
+@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("text", ["P", "PT1X", "PT2562047788015215H30M7.999999999S"])
+def test_invalid_or_oversized_duration_is_refused(kind, text):
+    with pytest.raises(MessageFormatError, match=r"the_value|theValue"):
+        jackson(MODELS[kind](timedelta))(Message(f'{{"theValue":"{text}"}}'))
