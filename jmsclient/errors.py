@@ -13,6 +13,11 @@ from jmsclient.deprecated import forward_deprecated_names
 class JmsClientError(Exception):
     """The base class of the library's exceptions."""
 
+    # `send_many` sets these on any error that ends it. `SendError` describes them.
+    confirmed: tuple[str, ...] = ()
+    in_doubt: tuple[str, ...] = ()
+    unsent: tuple[str, ...] = ()
+
 
 # -- invalid requests -------------------------------------------------------------------------------------------------
 
@@ -52,7 +57,7 @@ class MessageNotWriteableError(JmsClientError):
 
 
 class ResourceAllocationError(JmsClientError):
-    """The broker had no quota or credit before the send timeout. Nothing was sent."""
+    """The broker had no quota or credit before the send timeout, so the message was not sent."""
 
 
 class MessageTooLargeError(ResourceAllocationError):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from types import TracebackType
 from typing import Any
@@ -20,10 +21,11 @@ from jmsclient.clock import Duration
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.concurrency.waits import WaitSteps
 from jmsclient.destination import Destination
-from jmsclient.instrumentation import MessageTracer, SendSpan, instruments
+from jmsclient.instrumentation import MessageTracer, instruments
 from jmsclient.jms.core.closing import PER_CALL
 from jmsclient.jms.sending.outgoing import SendOptions, check_bodies, mark_as_sent, with_content_headers
 from jmsclient.jms.sending.producer_core import SEND_BATCH_SIZE, ProducerCore
+from jmsclient.jms.sending.send_progress import SendProgress
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
 ContentBatches = Iterable[Sequence[PlainContent]]
@@ -195,40 +197,37 @@ class MessageProducer:
             The message ids, in order.
 
         Raises:
-            SendError: A batch failed. Earlier batches were sent. The error lists the ids of this batch, and of the next if it
-                was in transit.
-            JmsClientError: As for `send`.
+            JmsClientError: As for `send`. Any error, also a cancellation, has `confirmed`, `in_doubt` and `unsent` for the whole
+                call, as `jmsclient.MessageProducer.send_many` describes.
         """
         check_bodies(bodies)
         is_collection = isinstance(bodies, list | tuple)
+        progress = self._core.progress_of(bodies)
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
-        content_batches = self._core.batches(bodies, 2 * SEND_BATCH_SIZE, traced=tracer is not None)
-        return self._send_many(asyncio.current_task(), list(content_batches) if is_collection else content_batches, tracer)
+        content_batches: ContentBatches = self._core.batches(bodies, 2 * SEND_BATCH_SIZE, traced=tracer is not None)
+        with progress:
+            content_batches = list(content_batches) if is_collection else content_batches
+        return self._send_many(asyncio.current_task(), content_batches, tracer, progress)
 
     async def _send_many(
-        self, task: asyncio.Task[Any] | None, content_batches: ContentBatches, tracer: MessageTracer | None
+        self, task: asyncio.Task[Any] | None, content_batches: ContentBatches, tracer: MessageTracer | None, progress: SendProgress
     ) -> list[str]:
-        if tracer is None or self.destination is None:
-            return await self._send_batches(task, content_batches, None)
-        with tracer.sending(self._session.core.context.transport.peer, self.destination) as span:
-            return await self._send_batches(task, content_batches, span)
-
-    async def _send_batches(
-        self, task: asyncio.Task[Any] | None, content_batches: ContentBatches, span: SendSpan | None
-    ) -> list[str]:
-        ids: list[str] = []
-        for batch in content_batches:
-            options = self._core.options_for_batch()
-            self._core.check_open()
-            self._core.stamp(batch, span)
-            if self._session.core.transacted:
-                self._join_transaction(task)
-            batcher = self._batcher_for(options)
-            batcher.start_batch()
-            ids += await batcher.calls.run_steps(batcher.transmitter()(batch))
-        return ids
+        context, destination = self._session.core.context, self.destination
+        tracing = None if tracer is None or destination is None else tracer.sending(context.transport.peer, destination)
+        with tracing or nullcontext() as span, progress:
+            for batch in content_batches:
+                progress.pending.append(batch)
+                options = self._core.options_for_batch()
+                self._core.check_open()
+                self._core.stamp(batch, span)
+                if self._session.core.transacted:
+                    self._join_transaction(task)
+                batcher = self._batcher_for(options)
+                batcher.start_batch()
+                progress.confirm(await batcher.calls.run_steps(batcher.transmitter()(batch)))
+        return progress.confirmed
 
     def _join_transaction(self, task: asyncio.Task[Any] | None) -> None:
         self._session.check_owner(task)

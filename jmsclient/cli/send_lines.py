@@ -13,7 +13,7 @@ from itertools import islice
 from typing import IO, TypeVar
 
 from jmsclient.cli.output import echo
-from jmsclient.errors import ConfigurationError, MessageFormatError, SendError
+from jmsclient.errors import ConfigurationError, JmsClientError, MessageFormatError
 from jmsclient.message.text_codec import BOM
 from jmsclient.system.text_files import as_text
 
@@ -140,7 +140,7 @@ def _send(send_batch: BatchSender[M], messages: Iterator[tuple[int, M]], unit: s
         try:
             echo(*send_batch(list(messages_by_line.values())))
         except BaseException as error:
-            if isinstance(error, SendError):
+            if isinstance(error, JmsClientError):
                 echo(*error.confirmed)
             echo(f"stopped: all {unit}s before {min(messages_by_line)} were sent, and none after {max(messages_by_line)}", err=True)
             raise

@@ -135,9 +135,11 @@ class MessageProducer:
             The message ids, in order.
 
         Raises:
-            SendError: A batch failed. Earlier batches were sent. The error lists the ids of this batch, and of the next if it
-                was in transit.
-            JmsClientError: As for `send`.
+            JmsClientError: As for `send`. Some messages may have been sent, so any error, also one from `bodies`, gets the
+                attributes `confirmed`, `in_doubt` and `unsent` of `SendError` for the whole call. They cover all of a list or
+                tuple, and the batches that were collected from another iterable. Resend from `len(error.confirmed)` only if
+                nothing is in doubt and there is no gap. An AMQP broker leaves a gap if it refuses one message and accepts a
+                later one. In a TRANSACTED session, the confirmed messages still depend on the commit.
         """
         return self._core.send_many(bodies, content_type, content_encoding)
 

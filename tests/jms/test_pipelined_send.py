@@ -7,7 +7,9 @@ from collections.abc import Sequence
 import pytest
 
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError, ResourceAllocationError, SendError
+from jmsclient.jms.sending.outgoing import MessageIds
 from jmsclient.jms.sending.pipelined_send import PipelinedSend
+from jmsclient.jms.sending.send_progress import SendProgress
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Begun, Receipt
 
@@ -43,13 +45,21 @@ class FakeSender:
         self.batches: dict[str, FakeBatch] = {}
         self.sent: list[str] = []
         self.max_in_flight = 1000
-        self.pipeline = PipelinedSend(send=self._send, begin=self._begin, finish=self._finish)
+        self.progress = SendProgress(None, MessageIds(), transacted=False)
+        self.pipeline = PipelinedSend(send=self._send, begin=self._begin, finish=self._finish, confirm=self.progress.confirm)
 
     def send(self, letter: str) -> list[str]:
         contents = [
             PlainContent(kind=MessageKind.TEXT, body="x", message_id=f"{letter}{number}", destination="q") for number in (1, 2)
         ]
-        return self.pipeline.send(contents)
+        self.progress.pending.append(contents)
+        with self.progress:
+            self.pipeline.send(contents)
+        return self.progress.confirmed.copy()
+
+    def finish(self) -> list[str]:
+        self.pipeline.finish()
+        return self.progress.confirmed
 
     def _begin(self, part: Sequence[PlainContent], in_flight: int) -> Begun | None:
         ids = [str(content.message_id) for content in part]
@@ -74,11 +84,11 @@ def outcomes(error: SendError) -> tuple[tuple[str, ...], tuple[str, ...], tuple[
     return error.confirmed, error.in_doubt, error.unsent
 
 
-def test_each_send_returns_the_ids_of_the_previous_batch() -> None:
+def test_each_send_confirms_the_previous_batch() -> None:
     sender = FakeSender()
-    assert [sender.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["b1", "b2"]]
-    assert sender.pipeline.finish() == ["c1", "c2"]
-    assert sender.pipeline.finish() == []
+    assert [sender.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["a1", "a2", "b1", "b2"]]
+    assert sender.finish()[4:] == ["c1", "c2"]
+    assert len(sender.finish()) == 6
 
 
 def test_batch_over_in_flight_limit_is_sent_synchronously() -> None:
@@ -99,7 +109,7 @@ def test_batch_after_failed_batch_is_stopped_and_reported() -> None:
     assert outcomes(caught.value) == (("a1", "b1", "b2"), (), ("a2",))
     assert caught.value.__cause__ is cause
     assert sender.batches["b"].stopped
-    assert sender.pipeline.finish() == [], "nothing is under way any more"
+    assert sender.finish() == [], "nothing is under way any more"
 
 
 def test_errors_of_two_failed_batches_are_merged() -> None:
@@ -135,13 +145,22 @@ def test_no_batch_starts_after_a_known_failure() -> None:
     assert "b" not in sender.batches
 
 
-@pytest.mark.parametrize("before", [None, SendError("refused", unsent=["a1", "a2"])], ids=["well", "failed"])
-def test_batch_that_cannot_start_waits_for_in_flight_batch(before: SendError | None) -> None:
-    sender = FakeSender(**({} if before is None else {"a": before}), b=IllegalStateError("closed"))
+def test_batch_in_transit_can_be_finished_after_the_next_could_not_start() -> None:
+    sender = FakeSender(b=IllegalStateError("closed"))
     sender.send("a")
-    with pytest.raises(IllegalStateError if before is None else SendError):
+    with pytest.raises(IllegalStateError):
         sender.send("b")
-    assert sender.pipeline.finish() == []
+    assert sender.finish() == ["a1", "a2"]
+
+
+def test_error_covers_earlier_batches_and_leaves_the_backends_error_unchanged() -> None:
+    sender = FakeSender(b=(shared := ConnectionLostError("gone")), c=shared)
+    sender.send("a")
+    sender.send("b")
+    with pytest.raises(ConnectionLostError) as caught:
+        sender.send("c")
+    assert outcomes(caught.value) == (("a1", "a2"), (), ("b1", "b2", "c1", "c2"))
+    assert outcomes(shared) == ((), (), ())
 
 
 def test_stop_cancels_the_in_flight_batch() -> None:
@@ -149,4 +168,4 @@ def test_stop_cancels_the_in_flight_batch() -> None:
     sender.send("a")
     sender.pipeline.stop()
     assert sender.batches["a"].stopped
-    assert sender.pipeline.finish() == []
+    assert sender.finish() == []

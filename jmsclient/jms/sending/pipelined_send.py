@@ -7,6 +7,7 @@ messages in order. Not thread-safe. Rule IF-30.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import cast
 
 from jmsclient.errors import ConnectionLostError, JmsClientError, SendError
@@ -29,6 +30,7 @@ class PipelinedSend:
         send: Sends a batch and waits, like `Sender.send`.
         begin: Starts a batch, like `Sender.begin`. It also gets the bytes in transit, and returns None if `send` must be used.
         finish: Waits for a started batch, like `Begun.finish`.
+        confirm: Gets the ids of each confirmed batch, in order.
     """
 
     def __init__(
@@ -37,38 +39,34 @@ class PipelinedSend:
         send: Callable[[Batch], Sequence[Receipt]],
         begin: Callable[[Batch, int], Begun | None],
         finish: Callable[[Begun], Sequence[Receipt]],
+        confirm: Callable[[list[str]], None],
     ) -> None:
         self._send = send
         self._begin = begin
         self._finish = finish
+        self._confirm = confirm
         self._last_batch: Begun | None = None
 
-    def send(self, batch: Batch) -> list[str]:
-        """Start a batch after the earlier ones, and return the ids confirmed since the last call.
-
-        Raises like `Sender.send`. The error covers all unconfirmed messages, including this batch.
-        """
-        confirmed: list[str] = []
+    def send(self, batch: Batch) -> None:
+        """Start a batch after the earlier ones. Raises like `Sender.send`, and the error covers the batches in transit."""
         if self._last_batch is not None and self._last_batch.failed:
-            confirmed = self._wait_for_last(batch)
+            self.finish()
         last_batch = self._last_batch
         new_batch: Begun | None = None
-        try:
+        with suppress(ConnectionLostError):  # the blocking send below handles a lost connection
             new_batch = self._begin(batch, 0 if last_batch is None else last_batch.size)
-        except ConnectionLostError:
-            pass  # the blocking send below handles a lost connection
-        except Exception:
-            self._wait_for_last(batch)
-            raise
         if new_batch is None:
-            confirmed += self._wait_for_last(batch)
-            return confirmed + ids_of(self._send(batch))
+            self.finish()
+            self._confirm(ids_of(self._send(batch)))
+            return
         self._last_batch = new_batch
-        return confirmed if last_batch is None else self._wait(last_batch, new_batch, ())
+        if last_batch is not None:
+            self._wait(last_batch, new_batch)
 
-    def finish(self) -> list[str]:
-        """Wait for the batch in transit and return its ids. Raises like `Sender.send`."""
-        return self._wait_for_last(())
+    def finish(self) -> None:
+        """Wait for the batch in transit. Call this after an error too. Raises like `Sender.send`."""
+        if self._last_batch is not None:
+            self._wait(self._last_batch, None)
 
     def stop(self) -> None:
         """Abandon the batch in transit. Its messages that have not been written yet are not sent."""
@@ -76,12 +74,7 @@ class PipelinedSend:
         if last_batch is not None:
             last_batch.stop()
 
-    def _wait_for_last(self, unsent: Batch) -> list[str]:
-        """Wait for the batch in transit. If it fails, the error also reports the messages in `unsent` as not sent."""
-        last_batch = self._last_batch
-        return [] if last_batch is None else self._wait(last_batch, None, unsent)
-
-    def _wait(self, batch: Begun, successor: Begun | None, unsent: Batch) -> list[str]:
+    def _wait(self, batch: Begun, successor: Begun | None) -> None:
         try:
             receipts = self._finish(batch)
         except JmsClientError as error:
@@ -89,13 +82,12 @@ class PipelinedSend:
             outcome = BatchOutcome.from_error(error, batch)
             if successor is not None:
                 outcome.add(self._abort(successor))
-            outcome.unsent += [content.message_id for content in unsent if content.message_id is not None]
             if not (outcome.confirmed or outcome.in_doubt) and not isinstance(error, SendError):
                 raise  # nothing was sent, and the original error gives the reason
             raise outcome.error(error) from error.__cause__
         if successor is None:
             self._last_batch = None
-        return ids_of(receipts)
+        self._confirm(ids_of(receipts))
 
     def _abort(self, successor: Begun) -> BatchOutcome:
         """Stop a batch whose predecessor failed, and return its outcome."""

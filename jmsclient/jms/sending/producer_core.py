@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from _thread import get_ident
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from itertools import chain, islice
 from threading import Semaphore
@@ -28,6 +28,7 @@ from jmsclient.jms.sending.outgoing import (
     with_overrides,
 )
 from jmsclient.jms.sending.pipelined_send import PipelinedSend, ids_of
+from jmsclient.jms.sending.send_progress import SendProgress
 from jmsclient.message import DEFAULT_PRIORITY, Message, MessageKind, PlainContent, PropertyValue, checked_properties
 from jmsclient.message.content import metadata_size
 from jmsclient.message.conversion import correlation_text, header_text
@@ -240,30 +241,39 @@ class ProducerCore:
 
     def send_many(self, bodies: Iterable[object], content_type: str | None, content_encoding: str | None) -> list[str]:
         """Send in batches, pipelined if the sender allows it, and return the message ids."""
-        options = self.options_for_batch()
+        options, progress = self.options_for_batch(), self.progress_of(bodies)
         check_bodies(bodies)
         if content_type is not None or content_encoding is not None:
             bodies = (with_content_headers(body, content_type, content_encoding) for body in bodies)
         tracer = instruments.tracer
-        if tracer is None:
-            return self._send_batches(options, bodies, None)
-        with tracer.sending(self._context.transport.peer, options.destination) as span:
-            return self._send_batches(options, bodies, span)
+        with (
+            nullcontext() if tracer is None else tracer.sending(self._context.transport.peer, options.destination) as span,
+            progress,
+        ):
+            self._send_batches(options, bodies, span, progress)
+        return progress.confirmed
 
-    def _send_batches(self, options: SendOptions, bodies: Iterable[object], span: SendSpan | None) -> list[str]:
+    def progress_of(self, bodies: object) -> SendProgress:
+        """Return the record for a `send_many` of these bodies."""
+        return SendProgress(bodies, self._ids, transacted=self.session.transacted)
+
+    def _send_batches(self, options: SendOptions, bodies: Iterable[object], span: SendSpan | None, progress: SendProgress) -> None:
         remaining = iter(bodies)
-        ids: list[str] = []
         pipeline: PipelinedSend | None = None
         try:
             while messages := self._build_batch(islice(remaining, SEND_BATCH_SIZE), traced=span is not None):
                 self.stamp(messages, span)
+                progress.pending.append(messages)
                 if pipeline is None and (len(messages) < SEND_BATCH_SIZE or not self._can_pipeline(options)):
-                    ids += ids_of(self.send(options, messages))
+                    progress.confirm(ids_of(self.send(options, messages)))
                 else:
                     pipeline = pipeline or PipelinedSend(
-                        send=partial(self.send, options), begin=partial(self._begin, options), finish=self._finish
+                        send=partial(self.send, options),
+                        begin=partial(self._begin, options),
+                        finish=self._finish,
+                        confirm=progress.confirm,
                     )
-                    ids += pipeline.send(messages)
+                    pipeline.send(messages)
         except Exception:
             if pipeline is not None:
                 pipeline.finish()
@@ -272,7 +282,8 @@ class ProducerCore:
             if pipeline is not None:
                 pipeline.stop()
             raise
-        return ids if pipeline is None else ids + pipeline.finish()
+        if pipeline is not None:
+            pipeline.finish()
 
     def _can_pipeline(self, options: SendOptions) -> bool:
         sender = self._senders.get(options.route)

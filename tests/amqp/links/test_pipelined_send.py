@@ -154,17 +154,15 @@ def test_send_error_reports_outcome_of_each_pipelined_message(peer: Peer, connec
     producer = attached_producer(connection)
     error = SendThread(producer, sent).wait().error
     assert isinstance(error, SendError)
-    first = refused // BATCH_SIZE * BATCH_SIZE  # the start of the failed batch
     names = [*error.confirmed, *error.in_doubt, *error.unsent]
     start = min(int(message_id.rpartition("-")[2]) for message_id in names)
-    known = {message_id: sent[first + int(message_id.rpartition("-")[2]) - start] for message_id in names}
-    assert len(known) == len(names) == min(2 * BATCH_SIZE, len(sent) - first), "the part that failed, and the one behind it"
-    assert sorted(map(sent.index, known.values())) == list(range(first, first + len(names)))
-    assert [known[message_id] for message_id in error.confirmed] == confirmer.accepted[1 + first :]
+    known = {message_id: sent[int(message_id.rpartition("-")[2]) - start] for message_id in names}
+    assert sorted(map(sent.index, map(known.get, names))) == list(range(len(sent)))
+    assert [known[message_id] for message_id in error.confirmed] == confirmer.accepted[1:]
     assert error.in_doubt == ()
     assert sent[refused] in {known[message_id] for message_id in error.unsent}
     producer._core.session.transport_session.flush(None)
-    assert len(confirmer.received) == 1 + first + len(error.confirmed) + 1, "what is unsent is never sent later"
+    assert len(confirmer.received) == 1 + len(error.confirmed) + 1, "what is unsent is never sent later"
     producer.send(b"body-after")
 
 
@@ -177,7 +175,7 @@ def test_unconfirmed_batches_are_in_doubt_after_connection_loss(peer: Peer, conn
     peer.last.socket.shutdown(2)
     error = running.wait().error
     assert isinstance(error, SendError)
-    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * BATCH_SIZE, 0)
+    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * BATCH_SIZE, 2 * BATCH_SIZE)
 
 
 def test_unwritten_batches_are_sent_in_order_after_reconnect(peer: Peer, connection: jmsclient.Connection) -> None:
@@ -212,7 +210,7 @@ def test_messages_after_in_doubt_batch_are_not_sent_after_reconnect(peer: Peer, 
     error = running.wait().error
     assert isinstance(error, SendError)
     assert (len(error.confirmed), len(error.in_doubt)) == (0, 40)
-    assert len(error.unsent) in (BATCH_SIZE - 40, 2 * BATCH_SIZE - 40), "as far as it had begun"
+    assert len(error.unsent) == 4 * BATCH_SIZE - 40
     confirmer.forget()
     producer.send(b"body-after")
     assert confirmer.received[41:] == [b"body-after"]
@@ -225,7 +223,7 @@ def test_credit_timeout_also_cancels_next_batch(peer: Peer, connection: jmsclien
     producer.send_timeout = 1.0
     error = SendThread(producer, bodies(4 * BATCH_SIZE)).wait().error
     assert isinstance(error, SendError)
-    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (24, 0, 2 * BATCH_SIZE - 24)
+    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (BATCH_SIZE + 24, 0, 3 * BATCH_SIZE - 24)
     (link,) = peer.last.links.values()
     link.sent = len(confirmer.received)
     grant(peer.last, link, 1000)
