@@ -128,6 +128,16 @@ def test_trickle_reuses_consumers(monkeypatch, kind):
     assert provider.opened <= 3
 
 
+@pytest.mark.parametrize("kind", ["ordered", "read ahead"])
+def test_message_that_a_consumer_has_fetched_after_a_timeout_is_not_overtaken(monkeypatch, kind):
+    provider = FakeProvider(monkeypatch, Random(1), 0, {})
+    provider.overfetches, trigger = True, Trigger(provider, kind)
+    provider.run_for(1)
+    provider.queue += range(4)
+    provider.run_until(lambda: len(trigger.unsettled) == 4)
+    assert [arrival.content.body() for arrival in trigger.unsettled] == list("0123")
+
+
 @pytest.mark.parametrize("kind", ["ordered", "concurrent", "read ahead"])
 @pytest.mark.parametrize(("awaited", "is_enough"), [(4, True), (5, False)])
 def test_trigger_opens_the_consumers_that_dispatch_needs_or_warns(monkeypatch, caplog, kind, awaited, is_enough):

@@ -28,6 +28,7 @@ class FakeProvider:
         self.random, self.failures, self.consumers = random, failures, set()
         self.opened = self.abandoned = 0  # the consumers that were created, and the times that the queue lost its last one
         self.expiration = None
+        self.overfetches = False  # whether a consumer that has had a timeout takes a further message into its buffer
         self.queue, self.consumed, self.accepted = list(range(count)), [], set()
         self.counts = defaultdict(int)
         self.sessions, self.violations = [], []
@@ -82,7 +83,7 @@ class FakeProvider:
 
 class FakeConsumer:
     def __init__(self, session):
-        self.session, self.provider = session, session.provider
+        self.session, self.provider, self.buffer, self.has_timed_out = session, session.provider, [], False
         self.provider.consumers.add(self)
         self.provider.opened += 1
         if self.provider.traits.rebalances_groups:
@@ -92,17 +93,22 @@ class FakeConsumer:
         provider = self.provider
         provider.abandoned += provider.consumers == {self}
         provider.consumers.discard(self)
+        provider.queue[:0], self.buffer = self.buffer, []
         provider.owners = {group: owner for group, owner in provider.owners.items() if owner is not self}
 
     def receive(self):
         provider = self.provider
         assert self in provider.consumers
+        provider.queue[:0], self.buffer = self.buffer, []
+        self.has_timed_out |= not provider.queue
         if not provider.queue or len(provider.consumers) < provider.traits.consumers_before_dispatch:
             return None
         group = f"g{provider.queue[0] % provider.groups}" if provider.groups else None
         if group and provider.owners.setdefault(group, self) is not self:
             return None
         number = provider.queue.pop(0)
+        if provider.overfetches and self.has_timed_out and provider.queue:
+            self.buffer.append(provider.queue.pop(0))
         self.session.held.append(number)
         provider.counts[number] += 1
         provider.accepted.discard(number)

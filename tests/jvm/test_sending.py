@@ -1,0 +1,309 @@
+"""What arrives at a broker that blocks, refuses or loses a Java client's sends, and what the caller is told. Without Java."""
+
+from contextlib import ExitStack
+from functools import partial
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from jmsclient import Queue
+from jmsclient.errors import (
+    JmsClientError,
+    ResourceAllocationError,
+    SendError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+)
+from jmsclient.transport.sender import UnsafeRepeatError
+from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
+from tests.support.fake_jms_sends import OUT, FakeBroker, line
+from tests.support.random_cases import tries
+from tests.support.timeline import Timeline
+
+each_product = pytest.mark.parametrize("product", ["artemis", "classic"])
+each_seed = pytest.mark.parametrize("seed", range(tries(150)))
+
+
+@pytest.fixture
+def create_broker(monkeypatch):
+    with ExitStack() as stack:
+        yield lambda *product, seed=1, **settings: FakeBroker(
+            monkeypatch, stack.enter_context(Timeline(Random(seed))), *product, **settings
+        )
+
+
+def unreliable_broker(create_broker, product, seed):
+    """Return a broker with a seeded schedule of limits, consumption and lost connections. It recovers within a few minutes."""
+    random = Random(seed)
+    broker = create_broker(product, seed=seed, room=random.choice([0, 3, 12, 999]), refuses=random.random() < 0.3)
+    broker.commit_faults = random.choices([None, "before", "after", "refused"], [8, 1, 1, 1], k=random.choice([0, 12]))
+    broker.latency = random.choice([0.001, 0.001, 0.05])
+
+    def disturb():
+        for _ in range(12):
+            broker.timeline.pause(random.choice([0.004, 0.3, 1.6, 2.1, 7]))
+            broker.cut() if random.random() < 0.1 else broker.consume(random.choice([1, 2, 9]))
+        broker.consume(999)
+
+    broker.timeline.thread(disturb).start()
+    return broker, random
+
+
+def send(sender, messages, timeout=4.0):
+    """Return the texts that are reported as confirmed, in doubt and unsent."""
+    texts = [content.body() for content in messages]
+    try:
+        ids = [receipt.message_id for receipt in sender.send(messages, room_deadline=0.0, confirm_timeout=timeout)]
+    except SendError as error:
+        ids = [*error.confirmed, *error.in_doubt, *error.unsent]
+        assert ids == [content.message_id for content in messages]
+        confirmed, attempted = len(error.confirmed), len(texts) - len(error.unsent)
+        return texts[:confirmed], texts[confirmed:attempted], texts[attempted:]
+    except JmsClientError:
+        return [], [], texts
+    assert ids == [f"ID:sent {text}" for text in texts]
+    return texts, [], []
+
+
+def lines(texts):
+    return [line(str(text)) for text in texts]
+
+
+def open_sender(broker, **settings):
+    while True:
+        try:
+            return (session := broker.session(**settings)), session.open_sender(OUT, None)
+        except JmsClientError:  # the connection was cut meanwhile
+            pass
+
+
+def arrived_of(broker, texts):
+    return [text for text in broker.arrived if text in texts]
+
+
+def assert_nothing_stays_open(broker):
+    broker.timeline.pause(120)
+    assert [session.uncommitted for session in broker.sessions if session.uncommitted] == []
+
+
+@each_product
+@each_seed
+def test_producers_are_told_the_truth_and_messages_arrive_at_most_once_in_order(create_broker, product, seed):
+    (broker, random), outcomes, finished = unreliable_broker(create_broker, product, seed), [], []
+    timeline = broker.timeline
+
+    def produce(name):
+        session, sender = open_sender(broker)
+        for call in range(4):
+            if session.is_closed or session.slot.context.failure:
+                session, sender = open_sender(broker)
+            messages = lines(f"{name}.{call}.{number}" for number in range(random.choice([1, 1, 3, 20])))
+            if random.random() < 0.15:
+                timeline.thread(partial(close_later, session)).start()
+            confirmed, in_doubt, unsent = send(sender, messages, random.choice([0.5, 4, 30]))
+            if unsent and not in_doubt and random.random() < 0.5:
+                again, in_doubt, unsent = send(sender, messages[len(confirmed) :])
+                confirmed += again
+            outcomes.append((confirmed, in_doubt, unsent))
+        finished.append(name)
+
+    def close_later(session):
+        timeline.pause(random.choice([0, 0.002, 0.3, 2]))
+        session.begin_close()
+
+    for name in "ab":
+        timeline.thread(partial(produce, name)).start()
+    timeline.run_until(lambda: len(finished) == 2)
+    assert_nothing_stays_open(broker)
+    for confirmed, in_doubt, unsent in outcomes:
+        assert arrived_of(broker, confirmed + in_doubt + unsent) in (confirmed, confirmed + in_doubt)
+
+
+@each_product
+@each_seed
+def test_transaction_arrives_whole_or_not_at_all_as_reported(create_broker, product, seed):
+    broker, random = unreliable_broker(create_broker, product, seed)
+    for call in range(4):
+        (session, sender), texts = open_sender(broker, transacted=True), [f"{call}.{number}" for number in range(5)]
+        if random.random() < 0.5:
+            session.keeps_waiting = lambda _, seconds: seconds < 3
+        try:
+            if send(sender, lines(texts))[0] == texts and random.random() < 0.8:
+                session.commit(None)
+                allowed = [texts]
+            else:
+                allowed = [[]]
+                session.rollback(redelivery_delay=0, deadline=None)
+                session.commit(None)
+        except TransactionInDoubtError:
+            allowed = [[], texts]
+        except JmsClientError:
+            allowed = [[]]
+        session.begin_close()
+        broker.timeline.pause(1)
+        assert arrived_of(broker, texts) in allowed
+    assert_nothing_stays_open(broker)
+
+
+class Handlers:
+    """A trigger's send queue. Like a worker, it reconnects, and repeats a send only to the same node."""
+
+    def __init__(self, broker):
+        self.broker, self.session, self.done = broker, None, []
+        resources = SimpleNamespace(run=lambda target, _: broker.timeline.thread(target).start(), refusals=set())
+        self.queue = SendQueue("split", broker.timeline, resources, lambda _: {}, self._send, lambda: SendMode.PIPELINED)
+
+    def _send(self, _, contents, deadline, terms):
+        if self.session is None or self.session.slot.context.failure:
+            self.session, self.sender = open_sender(self.broker)
+        self.session.keeps_waiting, terms.duplicate_cache = terms.keeps_waiting, self.session.duplicate_cache
+        if terms.required_cache not in (None, terms.duplicate_cache):
+            raise UnsafeRepeatError("another node")
+        self.sender.send(contents, room_deadline=deadline, confirm_timeout=30)
+
+    def submit(self, *calls):
+        """Queue a handler call for each list of outgoing messages."""
+        publications = [Publication(messages) for messages in calls]
+        self.queue.submit(publications, self.done.append)
+        return publications
+
+    def run(self, *calls):
+        publications = self.submit(*calls)
+        self.broker.timeline.run_until(lambda: all(publication in self.done for publication in publications))
+        return publications
+
+
+def outgoing(contents, token="a"):
+    return [OutgoingMessage(token, OUT, content) for content in contents]
+
+
+@each_product
+@each_seed
+def test_messages_of_handlers_arrive_once_in_order_unless_the_call_reports_otherwise(create_broker, product, seed):
+    broker, random = unreliable_broker(create_broker, product, seed)
+    handlers, calls = Handlers(broker), {}
+    for call in "abcde":
+        texts, share = [f"{call}.{number}" for number in range(random.choice([1, 3, 20]))], random.choice([0, 0.8, 1])
+        messages = outgoing([line(text, text if random.random() < share else None) for text in texts], call)
+        calls[publication := handlers.submit(messages)[0]] = messages
+        broker.timeline.pause(random.choice([0, 0, 0.5, 3]))
+        if random.random() < 0.15:
+            handlers.queue.withdraw([publication])
+    broker.timeline.run_until(lambda: len(handlers.done) == len(calls))
+    assert_nothing_stays_open(broker)
+    for publication, messages in calls.items():
+        texts, confirmed = [message.content.body() for message in messages], sum(message.confirmed for message in messages)
+        arrived = arrived_of(broker, texts)
+        assert arrived == texts[: len(arrived)]
+        if type(publication.error) is SendInDoubtError:
+            assert len(arrived) >= confirmed
+        else:
+            assert isinstance(publication.error, SendWithdrawnError) or (publication.error, confirmed) == (None, len(texts))
+            assert len(arrived) == confirmed
+
+
+@each_product
+def test_healthy_call_has_one_commit(create_broker, product):
+    broker, texts = create_broker(product), [str(number) for number in range(600)]
+    assert send(open_sender(broker)[1], lines(texts)) == (texts, [], [])
+    assert (broker.arrived, broker.commits, broker.discarded) == (texts, 1, 0)
+
+
+@each_product
+@pytest.mark.parametrize("refuses", [False, True])
+def test_call_that_exceeds_the_queue_arrives_in_parts(create_broker, product, refuses):
+    broker, texts = create_broker(product, room=4, refuses=refuses), list("abcdefghijkl")
+
+    def consume():
+        while not broker.timeline.pause(0.2):
+            broker.room = len(broker.arrived) + 4
+
+    broker.timeline.thread(consume).start()
+    assert send(open_sender(broker)[1], lines(texts)) == (texts, [], [])
+    assert broker.arrived == texts
+
+
+@each_product
+def test_full_queue_holds_up_no_other_destination_of_its_session(create_broker, product):
+    broker = create_broker(product, room=0)
+    session, sender = open_sender(broker)
+    with pytest.raises(ResourceAllocationError, match="is full"):
+        sender.send(lines("a"), room_deadline=0.0, confirm_timeout=3)
+    assert send(session.open_sender(Queue("other"), broker.timeline.deadline(1)), lines("b"))[0] == ["b"]
+
+
+@each_product
+@pytest.mark.parametrize(("retry", "arrived"), [(None, []), ("a", ["a"]), ("b", ["b"])])
+def test_abandoned_send_is_committed_only_by_a_retry_of_that_very_message(create_broker, product, retry, arrived):
+    broker = create_broker(product, room=0)
+    sender = open_sender(broker)[1]
+    assert send(sender, [line("a", message_id="ID:chosen")]) == ([], [], ["a"])
+    broker.consume(5)
+    broker.timeline.pause(1)
+    if retry:
+        assert send(sender, [line(retry, message_id="ID:chosen")], 30)[0] == [retry]
+    assert_nothing_stays_open(broker)
+    assert (broker.arrived, broker.discarded) == (arrived, retry != "a")
+
+
+@each_product
+def test_interrupted_caller_commits_nothing(create_broker, product, monkeypatch):
+    broker = create_broker(product, room=0)
+    sender, pause = open_sender(broker)[1], broker.timeline.pause
+
+    def interrupt(*arguments):
+        monkeypatch.setattr(broker.timeline, "pause", pause)
+        pause(*arguments)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(broker.timeline, "pause", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        send(sender, lines("ab"))
+    broker.consume(5)
+    assert_nothing_stays_open(broker)
+    assert broker.arrived == []
+
+
+@each_product
+@pytest.mark.parametrize(("fault", "arrived"), [("before", []), ("after", ["a", "b"])])
+def test_lost_commit_is_in_doubt(create_broker, product, fault, arrived):
+    broker = create_broker(product)
+    broker.commit_faults = [fault]
+    assert (send(open_sender(broker)[1], lines("ab")), broker.arrived) == (([], ["a", "b"], []), arrived)
+
+
+@each_product
+def test_connection_that_is_lost_at_a_full_queue_leaves_nothing_in_doubt(create_broker, product):
+    broker = create_broker(product, room=0)
+    sender = open_sender(broker)[1]
+    broker.timeline.thread(lambda: (broker.timeline.pause(0.5), broker.cut())).start()
+    assert send(sender, lines("a")) == ([], [], ["a"])
+
+
+@each_product
+@pytest.mark.parametrize(("fault", "error"), [("refused", TransactionRolledBackError), ("after", TransactionInDoubtError)])
+def test_failed_commit_of_a_transaction_names_its_outcome(create_broker, product, fault, error):
+    broker = create_broker(product)
+    session, sender = open_sender(broker, transacted=True)
+    broker.commit_faults = [fault]
+    send(sender, lines("a"))
+    with pytest.raises(error):
+        session.commit(None)
+
+
+def test_known_id_drops_only_its_own_message(create_broker):
+    broker = create_broker()
+    broker.known_ids.add("b")
+    assert send(open_sender(broker)[1], [line(text, text[0]) for text in ("a", "b", "c1", "c2", "d")])[1:] == ([], [])
+    assert broker.arrived == ["a", "c1", "d"]
+
+
+@pytest.mark.parametrize("fault", ["before", "after"])
+@pytest.mark.parametrize(("ids", "is_repeated"), [("ab", True), (["a", None], False), ([None, None], False)])
+def test_unconfirmed_send_is_repeated_only_if_each_message_has_an_id(create_broker, fault, ids, is_repeated):
+    broker = create_broker()
+    broker.commit_faults = [fault]
+    [call] = Handlers(broker).run(outgoing(map(line, "ab", ids)))
+    assert (call.error is None, broker.arrived) == (is_repeated, ["a", "b"] if is_repeated or fault == "after" else [])
