@@ -3,7 +3,8 @@
 Each run starts a new worker with 16 handlers on a queue full of persistent JSON orders, usually of 300 bytes. A proxy delays the
 broker's responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it
 received. Its client's prefetch is off, as on IBM MQ, unless the line says "with prefetch". Classic confirms each send, as IBM MQ
-does. Run as a program, this file is our worker. Needs Linux.
+does. The lines about read ahead use non-persistent orders and empty handlers. Run as a program, this file is
+our worker. Needs Linux.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ SETTINGS = {
     "200 groups,": {"order_by": True},
     "16 sessions,": {"prefetch": CONCURRENCY},
     "64": {"concurrency": 64},
+    "read ahead": {"non_persistent": "read_ahead"},
 }
 _resources = ExitStack()
 atexit.register(_resources.close)
@@ -126,7 +128,7 @@ def start_worker(
         arguments = [str(value) for value in (url_of(contender, kind, port), redis_port(), queue, handler, CONCURRENCY, tally)]
         if contender.startswith("spring"):
             classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker-6.2.5")
-            command = ["java", "-cp", classpath, "SpringWorker", *arguments]
+            command = ["java", f"-DdupsOk={'DUPS_OK' in contender}", "-cp", classpath, "SpringWorker", *arguments]
         else:
             command = [sys.executable, __file__, kind, *arguments]
     except NotAvailable as reason:
@@ -150,7 +152,8 @@ def consume(connection: jmsclient.Connection, queue: str) -> None:
 
 def orders(kind: str, size: Size) -> list[jmsclient.Message]:
     is_large, messages = kind == "30 kB orders,", []
-    for number in range(max(2000, size.messages // (5 if is_large or kind == "Classic" else 2))):
+    count = max(2000, size.messages // (5 if is_large or kind == "Classic" else 2))
+    for number in range(max(20_000, 4 * count) if "read ahead" in kind else count):
         body = order(number) | ({"note": "x" * 29_750} if is_large else {})
         group = {"JMSXGroupID": f"customer-{number % 200}"} if kind == "200 groups," else {}
         messages.append(jmsclient.Message(json.dumps(body), properties={"uuid": str(number), **group}))
@@ -169,7 +172,7 @@ def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size)
         connection = stack.enter_context(jmsclient.connect(server.url))
         for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
             stack.callback(consume if kind == "Classic" else discard, connection, name)
-        connection.create_session().create_producer(queue).send_many(texts)
+        connection.create_session().create_producer(queue, persistent="read ahead" not in kind).send_many(texts)
         tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
         tally.write_bytes(bytes(count))
         worker = start_worker(stack, contender, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
@@ -216,6 +219,18 @@ RATIOS += (
         pairs=3,
     ),
 )
+RATIOS += tuple(
+    Ratio(
+        name=f"Artemis 5 ms away, Java client: read ahead with a Redis history, to {peer}",
+        ours=partial(rate, "read ahead", "read ahead", 5, "nothing"),
+        theirs=partial(rate, contender, kind, 5, "nothing"),
+        pairs=3,
+    )
+    for peer, contender, kind in (
+        ("no read ahead", "plain", "no read ahead"),
+        ("Spring JMS with prefetch and DUPS_OK_ACKNOWLEDGE", "spring with prefetch and DUPS_OK", "read ahead"),
+    )
+)
 
 
 def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
@@ -223,7 +238,7 @@ def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency:
     tally, waits = mmap.mmap(os.open(file, os.O_RDWR), 0), handler == "wait"
 
     def finish(order: dict, delivery: jmsclient.Delivery) -> None:
-        if not waits:
+        if handler == "send":
             delivery.send(f"{queue}.output", order)
         tally[order["id"]] = 1
 
@@ -237,7 +252,8 @@ def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency:
             await asyncio.sleep(0.005)
         finish(order, delivery)
 
-    worker.trigger(queue, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(book_async if kind == "async" else book)
+    source = f"{queue}?readAheadAllowed=YES" if kind == "read ahead" else queue
+    worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(book_async if kind == "async" else book)
     worker.run()
 
 

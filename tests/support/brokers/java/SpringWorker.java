@@ -16,20 +16,21 @@ import redis.clients.jedis.params.SetParams;
 /**
  * The peer of bench_spring.py: Spring's listener container, with a transacted session per thread and duplicate detection in Redis.
  *
- * <p>Arguments: the broker's URL, Redis's port, the queue, the handler ("wait" or "send"), the concurrency and the tally file.
- * A URL with `jms.` options selects ActiveMQ Classic's client.
+ * <p>Arguments: the broker's URL, Redis's port, the queue, the handler ("wait", "send" or "nothing"), the concurrency and the tally file.
+ * A URL with `jms.` options selects ActiveMQ Classic's client. -DdupsOk=true replaces the transactions with DUPS_OK_ACKNOWLEDGE.
  */
 public final class SpringWorker implements SessionAwareMessageListener<TextMessage> {
     private final ThreadLocal<MessageProducer> producers = new ThreadLocal<>();
     private final JedisPooled redis;
     private final String queue;
-    private final boolean sends;
+    private final boolean sends, waits;
     private final MappedByteBuffer tally;
 
-    private SpringWorker(JedisPooled redis, String queue, boolean sends, MappedByteBuffer tally) {
+    private SpringWorker(JedisPooled redis, String queue, String handler, MappedByteBuffer tally) {
         this.redis = redis;
         this.queue = queue;
-        this.sends = sends;
+        this.sends = handler.equals("send");
+        this.waits = handler.equals("wait");
         this.tally = tally;
     }
 
@@ -40,7 +41,7 @@ public final class SpringWorker implements SessionAwareMessageListener<TextMessa
         if (sends) {
             if (producers.get() == null) producers.set(session.createProducer(session.createQueue(queue + ".output")));
             producers.get().send(session.createTextMessage(order));
-        } else {
+        } else if (waits) {
             LockSupport.parkNanos(5_000_000);
         }
         tally.put(Integer.parseInt(id), (byte) 1);
@@ -61,9 +62,10 @@ public final class SpringWorker implements SessionAwareMessageListener<TextMessa
         container.setConnectionFactory(
             url.contains("jms.") ? new org.apache.activemq.ActiveMQConnectionFactory(url) : new ActiveMQConnectionFactory(url));
         container.setDestinationName(arguments[2]);
-        container.setSessionTransacted(true);
+        if (Boolean.getBoolean("dupsOk")) container.setSessionAcknowledgeMode(Session.DUPS_OK_ACKNOWLEDGE);
+        else container.setSessionTransacted(true);
         container.setConcurrentConsumers(concurrency);
-        container.setMessageListener(new SpringWorker(redis, arguments[2], arguments[3].equals("send"), tally));
+        container.setMessageListener(new SpringWorker(redis, arguments[2], arguments[3], tally));
         container.afterPropertiesSet();
         container.start();
         Thread.currentThread().join();
