@@ -49,7 +49,7 @@ _RUN_FLAGS = (
         metavar="N",
         help="Concurrent handlers per trigger. Overrides the value in code.",
     ),
-    click.option("--workers", type=click.IntRange(min=1), metavar="N", help="Run N processes under a parent that restarts them."),
+    click.option("--workers", type=click.IntRange(min=1), metavar="N", help="Run N processes. From 2 on, a parent restarts them."),
     click.option(
         "--grace", type=click.FloatRange(min=0), metavar="SECONDS", help="Time for running handlers to finish at shutdown."
     ),

@@ -51,7 +51,8 @@ class SendPolicy:
         if (withdrawn or policy == "redeliver") and self._disposal.is_only_copy(item) and policy != "park":
             policy = self._disposal.storing_policy
         if withdrawn and policy == "park":
-            self._emit("send_postponed", item, logging.WARNING, f"ran, and the next worker sends its messages ({error})")
+            text = f"ran, and the next worker sends its messages, so their order relative to later messages may change ({error})"
+            self._emit("send_postponed", item, logging.WARNING, text)
             outcome = yield from self._disposal.park(item, REASON, outgoing)
             if outcome is FinalAction.ACCEPT:
                 yield QueryHistory(Decide(**self._context.commands.key(item), decision=SEND_AGAIN, by="shutdown"))
