@@ -36,7 +36,7 @@ ARGS ?=
 # Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
 
-.PHONY: help setup demo acceptance test check lint docs bench chaos simulate jar support-jar format clean
+.PHONY: help setup demo acceptance test check lint docs pages bench chaos simulate jar support-jar format clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
@@ -90,6 +90,11 @@ types-%: $(STAMP)  # check the types for another platform, such as win32 or darw
 
 docs: $(STAMP)  ## build the documentation in docs/_build/html; warnings are errors
 	$(BIN)/sphinx-build --fail-on-warning --keep-going --quiet -b html docs docs/_build/html
+
+pages: $(STAMP)  ## refresh the generated parts of the manual: listings, commands and the API summary
+	$(BIN)/python docs/listings.py
+	$(BIN)/python docs/cli_reference.py
+	$(BIN)/python docs/api_reference.py
 
 bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 	$(BIN)/python tests/benchmarks/bench.py $(ARGS)

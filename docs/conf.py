@@ -1,5 +1,6 @@
 """Sphinx with MyST. A warning is an error (`make docs`)."""
 
+import re
 from importlib.metadata import version as installed
 from pathlib import Path
 
@@ -34,5 +35,27 @@ def keep_attribute_summary(app, what, name, obj, options, lines):
         lines[0] = f": {lines[0]}"
 
 
+def add_navigation(app, docname, source):
+    """Derive the sidebar from the table of links in index.md, so that the page itself stays plain Markdown."""
+    parts = {"reference/api": [("", ["api/index"])]}.get(docname, [])
+    if docname == "index":
+        rows = re.findall(r"^\| (.+?) \| (\[.+) \|$", source[0], re.MULTILINE)
+        parts = [(f":caption: {caption}\n", re.findall(r"\]\((.+?)\.md\)", links)) for caption, links in rows]
+    for caption, pages in parts:
+        source[0] += f"\n```{{toctree}}\n:hidden:\n{caption}\n" + "\n".join(pages) + "\n```\n"
+
+
+def link_outside_pages(app, docname, source):
+    """Link Markdown files outside docs/, such as an example's README, as downloads. MyST would look for them among the pages."""
+
+    def link(match):
+        target = (Path(app.srcdir) / docname).parent.joinpath(match[1]).resolve()
+        return f"](path:{match[1]})" if target.is_file() and not target.is_relative_to(app.srcdir) else match[0]
+
+    source[0] = re.sub(r"\]\((\.\./[\w./-]+\.md)(#[\w-]+)?\)", link, source[0])
+
+
 def setup(app):
+    app.connect("source-read", add_navigation)
+    app.connect("source-read", link_outside_pages)
     app.connect("autodoc-process-docstring", keep_attribute_summary, priority=400)  # before napoleon

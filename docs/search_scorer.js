@@ -1,4 +1,5 @@
-// Sphinx's search weights, except that a how-to page whose title has the word comes first and design records come last.
+// Sphinx's search weights, except that a how-to page with the word in its title or a heading comes first,
+// and design records come last.
 var Scorer = {
   objNameMatch: 11,
   objPartialMatch: 6,
@@ -11,11 +12,11 @@ var Scorer = {
 
   score([page, title, , , score]) {
     if (page.startsWith("contributing/")) return score - 20;
-    if (!/^(howto|migrating|examples)\//.test(page)) return score;
+    if (!/^howto\//.test(page)) return score;
     const stemmer = new Stemmer();
     const stems = (text) => splitQuery(text.toLowerCase()).map((word) => stemmer.stemWord(word));
     const asked = stems(new URLSearchParams(location.search).get("q") ?? "");
-    const inTitle = stems(title.split(" > ")[0]);
-    return score + (asked.every((stem) => inTitle.includes(stem)) ? 50 : 1);
+    const has = (text) => asked.every((stem) => stems(text).includes(stem));
+    return score + (has(title.split(" > ")[0]) ? 50 : has(title) ? 25 : 1);
   },
 };

@@ -1,4 +1,4 @@
-"""Forward a queue from one broker to another. See docs/examples/bridge.md."""
+"""Forward a queue from one broker to another. See README.md."""
 
 import os
 import sys

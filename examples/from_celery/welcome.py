@@ -1,4 +1,4 @@
-"""Send each new user one welcome mail. See docs/migrating/celery.md."""
+"""Send each new user one welcome mail. See README.md."""
 
 from dataclasses import dataclass
 

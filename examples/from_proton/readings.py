@@ -1,4 +1,4 @@
-"""Store the readings that wait on a queue. See docs/migrating/proton.md."""
+"""Store the readings that wait on a queue. See README.md."""
 
 from collections.abc import Callable
 

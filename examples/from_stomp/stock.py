@@ -1,4 +1,4 @@
-"""Reorder articles that run low. See docs/migrating/stomp.md."""
+"""Reorder articles that run low. See README.md."""
 
 from dataclasses import dataclass
 

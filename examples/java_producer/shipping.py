@@ -1,4 +1,4 @@
-"""Label the parcels that a Java program sends. See docs/examples/java.md."""
+"""Label the parcels that a Java program sends. See README.md."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""The order service's worker. See docs/examples/orders.md."""
+"""The order service's worker. See README.md."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""Apply each transfer exactly once. See docs/examples/postgresql.md."""
+"""Apply each transfer exactly once. See README.md."""
 
 import os
 from dataclasses import dataclass

@@ -25,8 +25,10 @@ _EXIT_FAILURE = 1
 def browse(queue: str, *, url: str | None, selector: str | None, count: int | None, form: str) -> int:
     """Print the messages waiting on QUEUE, in order and one per line, without consuming them.
 
-    Delayed and uncommitted messages, and those held by a consumer, are not shown. If a message cannot be read, the command reports
-    it, continues with the next one, and exits with 1.
+    Delayed and uncommitted messages, and those held by a consumer, are not shown. If a message cannot be read, the command
+    reports it, continues with the next one, and exits with 1. ActiveMQ Classic shows only the first 400 messages
+    (maxBrowsePageSize), and silently hides those beyond the queue's memory limit. That also affects depths and dead letter
+    searches.
     """
     exit_code = 0
     destination = parse_destination(queue)

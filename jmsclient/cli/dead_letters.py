@@ -56,7 +56,11 @@ _EXIT_FAILURE = 1
 
 @click.group("dead-letters")
 def dead_letters() -> None:
-    """List, inspect, retry or delete dead letters."""
+    """List, inspect, retry or delete dead letters.
+
+    With a history, the commands also search the error destinations that its triggers have used in the last 90 days. ActiveMQ
+    Classic shows only a queue's first 400 messages. On RabbitMQ, each listing counts as a delivery.
+    """
 
 
 # -- filters --------------------------------------------------------------------------------------------------------------
@@ -195,7 +199,7 @@ def selection_options(command: Any) -> Any:
 @selection_options
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
 @click.option("--delay", metavar="SECONDS", default="0", callback=read_seconds, help="Delivery delay.")
-@click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first.")
+@click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first. An unsaved one stays a dead letter.")
 @ignored_yes_option
 def retry(
     ids: tuple[str, ...],

@@ -63,7 +63,11 @@ def list_destinations(url: str | None, form: str) -> None:
 @url_option
 @table_option
 def show_statistics(destination: str | None, url: str | None, form: str) -> None:
-    """Show message, byte and consumer counts of DESTINATION, or of all destinations."""
+    """Show message, byte and consumer counts of DESTINATION, or of all destinations.
+
+    Current messages are available, pending ones are in flight, and high is the peak. `?` or null means that the broker does not
+    report the value. A Java client needs DESTINATION, and reports only its depth, or a lower bound in messages_at_least.
+    """
     from jmsclient.destination import parse_destination
 
     parsed = None if destination is None else parse_destination(destination)
@@ -139,8 +143,8 @@ def resume(kind: str, destination: str | None, *, everything: bool, url: str | N
 def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...], url: str | None, form: str) -> int:
     """Move messages from SOURCE to TARGET, keeping their ids. Pause consumption of SOURCE first.
 
-    If the broker cannot pause consumption, messages held by consumers are not moved. Prints the result per message. Exits with
-    1 if a message was not moved.
+    If the broker cannot pause consumption, messages held by consumers are not moved. Prints the result per message. Exits with 1
+    if a message was not moved. The embedded broker ignores TARGET's quota. Other brokers leave the messages that do not fit.
     """
     from jmsclient.destination import parse_destination
 

@@ -153,7 +153,8 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
 def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
     """Confirm that the history at URL has lost no entries: it is new, or was emptied on purpose.
 
-    A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt.
+    A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt. The
+    confirmation applies to every service that uses the history. A Redis cluster needs --namespace.
     """
     with _open_history(url, namespace) as store:
         # Pass each name both as typed and converted to a default trigger name, which is a destination URI. A new trigger has no
@@ -184,7 +185,9 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
 def check(journals: tuple[str, ...], history_ttl: float, form: str) -> int:
     """Find each id that was run twice, acknowledged without a record, or recorded and never acknowledged.
 
-    Give all journals of the workers that share a history, including rotated ones. Exits with 1 if such an id is found.
+    Give all journals of the workers that share a history, including rotated ones. Exits with 1 if such an id is found. A kill can
+    lose a journal's last lines, so findings from a killed process's last second are marked `perhaps`, and do not change the exit
+    code.
     """
     from jmsclient.exporters.journal_check import JournalCheck
 

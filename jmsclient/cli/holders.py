@@ -37,7 +37,8 @@ _CLOSE_TEXTS = {"nothing": "", "consumer": ", and that consumer is closed", "con
 def stuck(destination: str | None, url: str | None, form: str) -> None:
     """List the consumers that hold unacknowledged messages of DESTINATION, or of any destination.
 
-    `since` is the time of the owner's last delivery. The oldest is listed first, because it is the most likely to be stuck.
+    `since` is the time of the owner's last delivery. The oldest is listed first, because it is the most likely to be stuck. Host
+    and process are known only for jmsclient connections without a client id.
     """
     from jmsclient.destination import parse_destination
 

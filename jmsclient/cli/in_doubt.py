@@ -204,7 +204,11 @@ def decide_parked(
     yes: bool,
     **criteria: Any,
 ) -> int:
-    """Resolve parked messages. The trigger's workers check for decisions every 5 s and apply them."""
+    """Resolve parked messages. The trigger's workers check for decisions every 5 s and apply them.
+
+    Stop the workers before --requeue. It settles messages decided as Duplicate, and leaves those with unconfirmed sends. If it is
+    interrupted, repeating it can send a message twice. A topic, a stream or a trigger with name= needs --to.
+    """
     if new + duplicate + send + to_broker != 1:
         raise click.UsageError(
             "give one decision: --new runs the handler, --duplicate marks it as completed, --send-again sends its messages, "

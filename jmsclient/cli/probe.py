@@ -34,7 +34,7 @@ def probe(url: str, *, queue: str | None, error_queue: str | None, output: str) 
     """Measure the capabilities of the broker at URL with test messages.
 
     Takes under a minute, uses its own queue and consumes only its own messages. Prints the results next to jmsclient's
-    assumptions and writes them to FILE. To apply them, connect to URL?capabilities=FILE.
+    assumptions and writes them to FILE. To apply them, connect to URL?capabilities=FILE. URL defaults to JMSCLIENT_URL.
     """
     from jmsclient.transport.probe import ProbeRequest
     from jmsclient.transport.registry import find_backend, parse_url, with_password

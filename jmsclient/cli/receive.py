@@ -64,7 +64,9 @@ def receive(
 ) -> int:
     """Consume messages from DESTINATION (queue:///orders, or a queue name) and print them, one per line.
 
-    Printed messages are acknowledged in batches of up to 100. Exits with 1 if fewer messages arrive than requested.
+    Printed messages are acknowledged in batches of up to 100. Exits with 1 if fewer messages arrive than requested. After a kill,
+    the last batch is delivered again. Through a Java client, that can also follow Ctrl-C or a closed pipe. The command stops at a
+    message that it cannot read, and leaves it on the queue.
     """
     from jmsclient import AcknowledgeMode
     from jmsclient.destination import parse_destination

@@ -42,6 +42,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     """Run the worker WORKER of the module MODULE, such as app:worker.
 
     WORKER may also be a function that returns the worker: app:create_worker, or "app:create_worker('eu')".
+    Its arguments must be literals, and each process calls it.
 
     The first Ctrl-C or SIGTERM stops gracefully: running handlers finish, read-ahead messages are handled, other buffered
     messages return to the broker, and their counts are printed. The second stops at once (exit code 130) and leaves

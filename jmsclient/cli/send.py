@@ -121,7 +121,7 @@ def send(
 ) -> None:
     """Send BODY to DESTINATION (queue:///orders, topic:///prices, or the bare name of a queue) and print the message id.
 
-    BODY "-" is read from stdin.
+    BODY "-" is read from stdin. With --lines, the file may be UTF-8 or UTF-16, and all messages are validated before sending.
     """
     from jmsclient.destination import parse_destination
 

@@ -31,7 +31,10 @@ def subscriptions() -> None:
 @url_option
 @table_option
 def list_subscriptions(name: str | None, client_id: str | None, url: str | None, form: str) -> None:
-    """Show the backlog of subscription NAME, or of all subscriptions. RabbitMQ needs NAME."""
+    """Show the backlog of subscription NAME, or of all subscriptions. RabbitMQ needs NAME.
+
+    If no subscription is called NAME, the command shows those with a Java client's suffix, such as billing-66df2f4a.
+    """
     with open_connection(url, "subscriptions list", client_id=client_id) as connection:
         try:
             found = sorted(_find(connection, name), key=lambda info: (info.name, info.client_id or ""))

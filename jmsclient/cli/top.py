@@ -42,7 +42,7 @@ def top(address: str | None, *, url: str | None, history: str | None, namespace:
     """Show problems, destinations, triggers and workers, live, until Ctrl-C.
 
     ADDRESS is a console's port, HOST:PORT or URL (default: the http setting). Uses the first token in JMSCLIENT_HTTP_TOKENS, or
-    prompts for one. Without a console, give --url and --history.
+    prompts for one. Without a console, give --url and --history. That does not work with an embedded broker.
     """
     has_url_flag = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
     address = address or (None if has_url_flag else read_settings()["http"])

@@ -54,8 +54,9 @@ def trace(
 ) -> int:
     """Show the timeline of the message ID (its message id or uuid property).
 
-    Journals supply the workers' steps, the broker the current location, and the history the outcome. Exits with 1 if there is
-    no record of the message.
+    Journals supply the workers' steps, the broker the current location, and the history the outcome. Exits with 1 if there is no
+    record of the message. The command browses every queue, or through a Java client the triggers' and error queues. To get from a
+    message id to its uuid, it needs a journal, or the message must still be on the broker.
     """
     if not journals and history is None and url is None:
         raise ConfigurationError("trace needs a data source: give --journal, --history or --url, ideally all three")

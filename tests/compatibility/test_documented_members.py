@@ -5,15 +5,15 @@ import asyncio
 import inspect
 import re
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
 import jmsclient
 from jmsclient import aio
 from jmsclient.deprecated import FORWARDERS
+from tests.support.docs import generator
 
-REFERENCE = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
+REFERENCE = "".join(generator("api_reference").sections())
 URL = "embedded:?private=yes"
 CLASSES = ["Connection", "Session", "MessageConsumer", "MessageProducer", "QueueBrowser"]
 

@@ -1,4 +1,4 @@
-"""docs/reference/cli.md lists exactly the commands, options and environment variables that exist."""
+"""docs/reference/cli.md is current, and the manual lists exactly the settings that exist."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import pytest
 from jmsclient.cli.main import COMMANDS
 from jmsclient.cli.setting_options import SettingOption
 from jmsclient.settings import SETTINGS, VARIABLES
-from tests.support.docs import ROOT
+from tests.support.docs import ROOT, generator
 
-PAGE = (ROOT / "docs" / "reference" / "cli.md").read_text(encoding="utf-8")
+CLI = generator("cli_reference")
 
 
 def commands() -> list[tuple[str, click.Command]]:
@@ -32,20 +32,15 @@ def options() -> list[click.Option]:
     return [parameter for _, command in commands() for parameter in command.params if isinstance(parameter, click.Option)]
 
 
-def test_every_command_has_a_heading() -> None:
-    for name, _ in commands():
-        assert f"`jmsclient {name}" in PAGE
+def test_page_is_current() -> None:
+    assert CLI.PAGE.read_text(encoding="utf-8") == CLI.page(), "run: python docs/cli_reference.py"
 
 
-def test_documented_options_match_the_commands() -> None:
-    documented = set(re.findall(r"^\| `(--[a-z-]+)", PAGE, re.MULTILINE))
-    assert documented == {option.opts[0] for option in options()}
-
-
-def test_documented_environment_variables_match_the_commands() -> None:
-    documented = set(re.findall(r"`(JMSCLIENT_[A-Z_]+)`", PAGE))
-    run_variables = {VARIABLES[parameter.name] for parameter in dict(commands())["run"].params if parameter.name in VARIABLES}
-    assert documented == run_variables | {option.envvar for option in options() if option.envvar}
+def test_every_command_has_a_heading_and_names_its_options() -> None:
+    sections = dict(re.findall(r"^#+ jmsclient ([^\n]+)\n(.*?)(?=^#|\Z)", CLI.page(), re.MULTILINE | re.DOTALL))
+    for name, command in commands():
+        flags = [parameter.opts[0] for parameter in command.params if isinstance(parameter, click.Option)]
+        assert [flag for flag in flags if f"`{flag}" not in sections[name]] == [], name
 
 
 @pytest.mark.rule("OP-4")
@@ -57,7 +52,7 @@ def test_options_for_settings_also_read_the_settings_file() -> None:
 
 @pytest.mark.rule("OP-4")
 def test_documented_settings_match_the_code() -> None:
-    page = (ROOT / "docs" / "reference" / "settings.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "howto" / "settings.md").read_text(encoding="utf-8")
     assert set(re.findall(r"^\| `([a-z_]+)`", page, re.MULTILINE)) == set(SETTINGS)
 
 

@@ -34,7 +34,8 @@ def test_periodic_job_that_runs_twice_is_handled_once(jmsclient: CommandLine) ->
 
 
 def test_autoscaler_queries_the_number_of_waiting_messages(jmsclient: CommandLine) -> None:  # noqa: F811
-    (scaler,) = yaml.safe_load(blocks(ROOT / "docs/howto/autoscaling.md")[0].text)["spec"]["triggers"]
+    (keda,) = [block.text for block in blocks(ROOT / "examples/containers/README.md") if "ScaledObject" in block.text]
+    (scaler,) = yaml.safe_load(keda)["spec"]["triggers"]
     series = re.fullmatch(r"max\((.+)\)", scaler["metadata"]["query"])[1]
     jmsclient.write("app.py", block_of("README.md", "app.py"))
     assert jmsclient("send", "orders", '{"id": 17}', "--count", "3", **BROKER).returncode == 0

@@ -17,14 +17,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # a build from scratc
 
 FIRST_PAGES = {
     "alembic": "howto/fastapi",
-    "autoscaling": "howto/autoscaling",
-    "cron": "howto/periodic",
+    "autoscaling": "howto/production",
+    "cron": "howto/triggers",
     "dead letter": "howto/dead-letters",
     "delay": "howto/outbox",
     "fanout": "howto/topics",
-    "periodic": "howto/periodic",
+    "periodic": "howto/triggers",
     "rabbitmq": "howto/rabbitmq",
-    "schedule": "howto/periodic",
+    "schedule": "howto/triggers",
 }
 
 

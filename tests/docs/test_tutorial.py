@@ -50,11 +50,11 @@ class Reader:
 
 
 @pytest.mark.parametrize(
-    ("page", "tests"), [("tutorial/first-worker.md", 3), ("migrating/faststream.md", 1), ("examples/orders.md", 7)]
+    ("page", "tests"), [("docs/tutorial/first-worker.md", 3), ("docs/comparison.md", 1), ("examples/orders/README.md", 7)]
 )
 def test_documented_commands_produce_the_documented_output(jmsclient: CommandLine, page: str, tests: int) -> None:  # noqa: F811
     reader = Reader(jmsclient)
-    for block in blocks(ROOT / "docs" / page):
+    for block in blocks(ROOT / page):
         if block.file is not None:
             jmsclient.write(block.file, block.text)
         elif block.language == "shell":

@@ -30,8 +30,9 @@ class Block:
 
 
 def documents() -> list[Path]:
-    matches = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    return [path for path in matches if "_build" not in path.parts]
+    matches = [*sorted(ROOT.glob("*.md")), ROOT / "tests/acceptance/README.md"]
+    matches += sorted([*(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").rglob("*.md")])
+    return [path for path in matches if not {"_build", ".pytest_cache"} & set(path.parts)]
 
 
 def blocks(document: Path) -> list[Block]:

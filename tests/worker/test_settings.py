@@ -189,7 +189,7 @@ def test_config_hides_secrets_and_points_out_a_typo(monkeypatch: pytest.MonkeyPa
 
 
 def test_config_output_matches_the_howto(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    page = {block.language: block.text for block in blocks(ROOT / "docs" / "howto" / "settings.md")}
+    page = {block.language: block.text for block in reversed(blocks(ROOT / "docs" / "howto" / "settings.md"))}  # the first ones
     arrange(monkeypatch, {"configured.py": page["python"], "jmsclient.toml": page["toml"]})
     assert main(["config", "configured:worker", "--log-level", "debug"]) == 0
     printed = [line.split() for line in capsys.readouterr().out.splitlines()]
