@@ -1,21 +1,23 @@
-"""Follows the cut-over guide's own commands, with the example's Spring service on Artemis and PostgreSQL."""
+"""Follows the cut-over guide's own commands, with the example's Spring service and PostgreSQL, on Artemis and Classic."""
 
+import base64
+import json
 import re
 import shlex
 import shutil
 import signal
 import subprocess
 import sys
+from urllib.parse import quote
 
 import psycopg
 import pytest
 
 from jmsclient import connect
 from jmsclient.history import open_history
-from jmsclient.message.envelope import encode
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import SMALL_JVM, ArtemisCore
+from tests.support.brokers.jms_providers import SMALL_JVM, ArtemisCore, ClassicOpenWire
 from tests.support.brokers.launching import compiled, die_with_parent
 from tests.support.example_projects import EXAMPLES, ROOT
 from tests.support.history import postgresql  # noqa: F401
@@ -32,7 +34,7 @@ class Operator(Deployment):
     def __init__(self, folder, **variables):
         super().__init__("", folder, JMSCLIENT_CONFIG=str(folder / "jmsclient.toml"), **variables)
         self.environment |= re.findall(r"^(\w+)='(.*)'$", GUIDE, re.MULTILINE)
-        self.commands = re.findall(r"^jmsclient (.*)", GUIDE, re.MULTILINE)
+        self.commands = re.findall(r"^jmsclient (.*)", "".join(re.findall(r"```shell\n(.*?)```", GUIDE, re.DOTALL)), re.MULTILINE)
 
     def next(self, name):
         assert self.commands[0].startswith(name)
@@ -60,15 +62,31 @@ class Operator(Deployment):
         return self.processes[-1]
 
 
-@pytest.fixture
-def broker(tmp_path_factory):
-    yield from started(ArtemisCore, tmp_path_factory)
+class Classic(ClassicOpenWire):
+    """Serves OpenWire for the two services, and AMQP on the same port for the test's own connections."""
+
+    def environment(self):
+        return {**super().environment(), "BROKER_SCHEME": "auto", "BROKER_OPTIONS": "?wireFormat.amqp.transformer=jms"}
+
+    @property
+    def url(self):
+        return f"openwire://{self.user}:{quote(self.password, safe='')}@127.0.0.1:{self.port}?classpath={quote(self.classpath)}"
+
+
+@pytest.fixture(params=["artemis", "classic"])
+def product(request):
+    return request.param
 
 
 @pytest.fixture
-def databases(postgresql):  # noqa: F811
+def broker(product, tmp_path_factory):
+    yield from started({"artemis": ArtemisCore, "classic": Classic}[product], tmp_path_factory)
+
+
+@pytest.fixture
+def databases(postgresql, product):  # noqa: F811
     urls = []
-    for name in ("cut_over", "rehearsal"):
+    for name in (f"cut_over_{product}", f"rehearsal_{product}"):
         postgresql.execute(f"CREATE DATABASE {name}")
         urls.append(postgresql.url.removesuffix("postgres") + name)
         execute(urls[-1], (FOLDER / "schema.sql").read_text())
@@ -76,7 +94,7 @@ def databases(postgresql):  # noqa: F811
 
 
 @pytest.fixture
-def spring(broker, databases):
+def spring(product, broker, databases):
     """Yield a function that gives commands to the Java program, and returns its answers."""
     classpath = compiled(FOLDER / "pom.xml", FOLDER / "PaymentService.java", "payment-service")
     arguments = (
@@ -84,6 +102,7 @@ def spring(broker, databases):
         broker.user,
         broker.password,
         f"jdbc:{databases[0].replace('test@', '')}?user=test",
+        product,
     )
     command = [*die_with_parent(), "java", *SMALL_JVM, "-cp", classpath, "PaymentService", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
@@ -107,9 +126,10 @@ def booking(number, handled_by):
     return number, f"{'' if number % 2 else '-'}12345678901234567.10", "2027-03-01", handled_by
 
 
-def test_spring_service_moves_over_and_back_and_each_message_is_handled_once(broker, databases, spring, tmp_path):
+def test_spring_service_moves_over_and_back_and_each_message_is_handled_once(product, broker, databases, spring, tmp_path):
     production, rehearsal = databases
-    amqp = broker.url.replace("artemis", "amqp", 1).partition("?")[0]
+    amqp = re.sub(r"^\w+", "amqp", broker.url).partition("?")[0]
+    return_to = re.search(rf"^\| {product.title()} \| `(.+?)`", GUIDE, re.MULTILINE)[1]
     shutil.copy(FOLDER / "payment_service.py", tmp_path / "app.py")
     (settings := tmp_path / "jmsclient.toml").touch()
 
@@ -117,12 +137,9 @@ def test_spring_service_moves_over_and_back_and_each_message_is_handled_once(bro
         wait_until(lambda: len(execute(production, "SELECT 1 FROM bookings UNION ALL SELECT 1 FROM rates")) >= 2 * count)
 
     urls = {"PRODUCTION": broker.url, "AMQP_URL": amqp, "HISTORY": production, "TEST_DATABASE": rehearsal}
-    with Operator(tmp_path, **urls, NAMESPACE="billing") as operator:
+    with Operator(tmp_path, **urls, NAMESPACE="billing", RETURN_TO=return_to) as operator:
         # Save and rehearse.
-        spring("start")
-        with connect(amqp) as connection:
-            wait_until(connection.administration.subscriptions)
-        spring("stop", "send", "send")
+        spring("start", "stop", "send", "send")
         operator.follow("browse")
         spring("start")
         operator.follow("send")
@@ -151,9 +168,10 @@ def test_spring_service_moves_over_and_back_and_each_message_is_handled_once(bro
         operator.stop(worker, signal.SIGTERM)
 
         # Leave a parked payment and three decided rates in the history.
-        with connect(amqp) as connection, open_history(production, namespace="billing") as history:
-            message = connection.create_session().create_consumer("payments").receive(30)
-            history.park("queue:///payments", "parked", token="t", envelope=encode(message.content), reason="abandoned")
+        received = operator.run('receive payments --timeout 30 --format json --url "$PRODUCTION"')
+        envelope = base64.b64decode(json.loads(received.splitlines()[0])["envelope"])
+        with open_history(production, namespace="billing") as history:
+            history.park("queue:///payments", "parked", token="t", envelope=envelope, reason="abandoned")
         retry = 'dead-letters retry --from topic:///rates --limit 3 --url "$AMQP_URL" --history "$HISTORY" --namespace billing'
         assert "no worker reports" in operator.run(retry)
         assert len(operator.run(check).splitlines()) == 1 + 4
@@ -165,9 +183,11 @@ def test_spring_service_moves_over_and_back_and_each_message_is_handled_once(bro
             assert [output.count("requeued on") for output in outputs] == [10, 1, 7, 3]
             assert bystander.receive(0.2) is None
         assert operator.run(check) == "no In Doubt messages\n"
-        assert operator.commands == []
+        assert "rateNo" in operator.run(left := operator.next("browse"))
         spring("start")
         wait_for_rows(17)
+        assert "rateNo" not in operator.run(left)
+        assert operator.commands == []
 
     handlers = {number: "python" if number in (4, 5) else "java" for number in range(1, 18)}
     assert sorted(spring(*["receipt"] * 17)) == sorted(f"Receipt[bookingNo={number}]" for number in handlers)

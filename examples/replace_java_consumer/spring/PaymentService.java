@@ -1,5 +1,6 @@
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
+import jakarta.jms.ConnectionFactory;
 import java.math.BigDecimal;
 import java.sql.DriverManager;
 import java.sql.SQLException;
@@ -7,20 +8,23 @@ import java.time.LocalDate;
 import java.util.Date;
 import java.util.Map;
 import java.util.Scanner;
-import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
-import org.apache.activemq.artemis.jms.client.ActiveMQTopic;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jms.annotation.EnableJms;
 import org.springframework.jms.annotation.JmsListener;
 import org.springframework.jms.config.DefaultJmsListenerContainerFactory;
+import org.springframework.jms.config.JmsListenerEndpointRegistry;
 import org.springframework.jms.connection.CachingConnectionFactory;
 import org.springframework.jms.core.JmsTemplate;
+import org.springframework.jms.listener.DefaultMessageListenerContainer;
 import org.springframework.jms.support.converter.MappingJackson2MessageConverter;
 import org.springframework.jms.support.converter.MessageType;
 import org.springframework.messaging.handler.annotation.SendTo;
 
-/** The Spring service that payment_service.py replaces. Arguments: the broker's URL, user and password, and a JDBC URL. */
+/**
+ * The Spring service that payment_service.py replaces.
+ * Arguments: the broker's URL, user and password, a JDBC URL, and "classic" if the broker is ActiveMQ Classic instead of Artemis.
+ */
 @EnableJms
 public class PaymentService {
     public interface Booking { int bookingNo(); BigDecimal netAmount(); LocalDate valueDate(); }
@@ -30,7 +34,7 @@ public class PaymentService {
     public record Receipt(int bookingNo) {}
 
     static final MappingJackson2MessageConverter JSON = new MappingJackson2MessageConverter();
-    static ActiveMQConnectionFactory broker;
+    static ConnectionFactory broker;
     static String database;
 
     @JmsListener(destination = "payments")
@@ -42,6 +46,7 @@ public class PaymentService {
     }
 
     @JmsListener(destination = "rates", subscription = "rates", containerFactory = "topics")
+    @JmsListener(destination = "rates.returned")  // the way back from the worker on ActiveMQ Classic
     public void store(Rate rate) throws SQLException {
         execute("INSERT INTO rates VALUES (?, ?, 'java')", rate.rateNo(), rate.validFrom().getTime());
     }
@@ -70,9 +75,20 @@ public class PaymentService {
         }
     }
 
+    /** Starts the listeners, and waits until the broker knows them, so that the subscription gets every later message. */
+    static AnnotationConfigApplicationContext start() throws InterruptedException {
+        var service = new AnnotationConfigApplicationContext(PaymentService.class);
+        for (var container : service.getBean(JmsListenerEndpointRegistry.class).getListenerContainers()) {
+            while (!((DefaultMessageListenerContainer) container).isRegisteredWithDestination()) Thread.sleep(10);
+        }
+        return service;
+    }
+
     /** Reads commands: "start" and "stop" for the listeners, and "send" and "receipt" to act as the service's client. */
-    public static void main(String[] args) {
-        broker = new ActiveMQConnectionFactory(args[0], args[1], args[2]);
+    public static void main(String[] args) throws InterruptedException {
+        broker = args.length > 4 && args[4].equals("classic")
+            ? new org.apache.activemq.ActiveMQConnectionFactory(args[1], args[2], args[0])
+            : new org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory(args[0], args[1], args[2]);
         database = args[3];
         JSON.setObjectMapper(new ObjectMapper().registerModule(new JavaTimeModule()));
         JSON.setTargetType(MessageType.TEXT);
@@ -81,6 +97,9 @@ public class PaymentService {
         var client = new JmsTemplate(new CachingConnectionFactory(broker));
         client.setMessageConverter(JSON);
         client.setReceiveTimeout(30_000);
+        var publisher = new JmsTemplate(client.getConnectionFactory());
+        publisher.setMessageConverter(JSON);
+        publisher.setPubSubDomain(true);
 
         var amount = new BigDecimal("12345678901234567.10");
         var day = LocalDate.of(2027, 3, 1);
@@ -89,12 +108,12 @@ public class PaymentService {
         for (var commands = new Scanner(System.in); commands.hasNext();) {
             Object answer = "ok";
             switch (commands.next()) {
-                case "start" -> service = new AnnotationConfigApplicationContext(PaymentService.class);
+                case "start" -> service = start();
                 case "stop" -> service.close();
                 case "send" -> {
                     number++;
                     client.convertAndSend("payments", number % 2 == 1 ? new Payment(number, amount, day) : new Refund(number, amount, day));
-                    client.convertAndSend(new ActiveMQTopic("rates"), new Rate(number, new Date(5_097_600_000L)));
+                    publisher.convertAndSend("rates", new Rate(number, new Date(5_097_600_000L)));
                 }
                 case "receipt" -> answer = client.receiveAndConvert("receipts");
                 default -> answer = "unknown command";
