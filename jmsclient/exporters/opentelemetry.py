@@ -2,7 +2,7 @@
 
 Names follow OpenTelemetry's messaging conventions, which are still in development. Counters are read when the SDK collects them.
 Attributes have low cardinality, and never contain an id or free text. Needs opentelemetry-api (extra `telemetry`). The application
-chooses the SDK. See docs/reference/events.md.
+chooses the SDK. See docs/howto/telemetry.md.
 """
 
 from __future__ import annotations
@@ -45,6 +45,10 @@ SETTLED = {"acknowledged": "ack", "given_back": "release"}
 
 class OpenTelemetryExporter:
     """Exports OpenTelemetry metrics. Thread-safe.
+
+    The `messaging.` metrics have the attributes `messaging.destination.name` and `error.type`. Triggers add `jmsclient.trigger`,
+    `jmsclient.status` and `jmsclient.outcome`. An outbox message counts as sent when it is stored. The counters
+    `jmsclient.trigger.store_time` and `jmsclient.trigger.resolver_time` are in seconds.
 
     Args:
         system: The value of `messaging.system`, such as `activemq`.

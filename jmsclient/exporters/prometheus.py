@@ -1,7 +1,7 @@
 """Exports trigger decisions, message outcomes, warnings, handler durations and trigger counters as Prometheus metrics (TR-65).
 
 Counters are read at each scrape. Labels have low cardinality, and never contain an id or free text. Needs prometheus-client (extra
-`telemetry`). See docs/reference/events.md.
+`telemetry`). See docs/howto/telemetry.md.
 """
 
 from __future__ import annotations

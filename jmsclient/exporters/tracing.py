@@ -44,6 +44,10 @@ class OpenTelemetryTracing:
 
     Thread-safe. If several instances are started, the last one traces.
 
+    Spans have the conventions' attributes for the system, destination, operation, message id, conversation id, batch size,
+    server and error type. An empty receive has no span. Neither has an implicit settlement: in AUTO or DUPS_OK mode, in a
+    transaction, or at a close.
+
     Args:
         system: The value of `messaging.system`. Default: `activemq`, `rabbitmq` or `jms`, depending on the broker.
         tracer_provider: Replaces the global provider.
