@@ -12,12 +12,14 @@ from hashlib import sha256
 from typing import ClassVar, TypeAlias
 
 from jmsclient.errors import IllegalStateError
+from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED
 from jmsclient.history.entries import VERSION, Entry, State, Status
 
 ROLLED_BACK = "commit_rolled_back"
 """The reason of a `retrying` entry whose handler ran in a transaction that the broker rolled back."""
 PAUSED = "commit_paused"
 """The reason that replaces `ROLLED_BACK` if publishing was paused."""
+FAILURE_OUTCOMES = (DEAD_LETTERED, LEGACY_FAILED, "given_up", "delivery_limit")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,7 @@ def classify(
         cautious: Whether the history may have lost entries.
         same_transaction: Whether the history commits with the handler's work, so that an abandoned run had no effect.
         retry_abandoned: Whether to repeat abandoned runs regardless.
-        body_hash: The hash of this delivery's body, if the trigger checks bodies.
+        body_hash: The hash of this delivery's body, if the trigger checks bodies or the entry `has_failed`.
         failed_run: For a requeued dead letter, the token of the run that failed.
 
     Returns:
@@ -129,6 +131,13 @@ def classify(
     if has_resolver:
         return AskResolver("redelivered" if delivery_count > 1 else "count_unknown")
     return New() if delivery_count < 1 else InDoubt("redelivered")
+
+
+def has_failed(entry: Entry) -> bool:
+    """Return whether the entry's message has failed or is parked, so that a message with another body may be its correction."""
+    if entry.decision == "duplicate":  # the operator has either discarded a failed message, or confirmed that its work was done
+        return entry.reason == "failed"
+    return entry.state in (State.FAILED, State.IN_DOUBT) or entry.outcome in FAILURE_OUTCOMES
 
 
 def was_rolled_back(entry: Entry | None) -> bool:

@@ -314,7 +314,7 @@ class Disposal:
         if policy == "park" and history is not None:
             text += " " + in_doubt_text.instructions(history, self._declaration.name, _parked_id(item, reason), reason)
         if reason == "id_reused" and self._declaration.options.body_check is None:
-            text += " " + in_doubt_text.REUSED_ID_ADVICE
+            text += " " + (in_doubt_text.REUSED_ID_ADVICE if item.source == "JMSMessageID" else in_doubt_text.CORRECTION_HINT)
         self._emit("in_doubt", item, level, text, error=error)
 
     def park(
@@ -348,7 +348,10 @@ class Disposal:
         item.parking = False
         if reply.done:
             self._counters.parked += 1
-            self._report_parked(item, reason)
+            if item.parked is None and reply.entry is not None and reply.entry.state is State.IN_DOUBT:
+                self.report_copy(item, reason)
+            else:
+                self._report_parked(item, reason)
             return FinalAction.ACCEPT
         if item.parked is not None:
             return Redeliver(RELEASE)
@@ -478,6 +481,10 @@ class Disposal:
         """Return the properties for a dead letter that the broker makes. They clear only what the message has."""
         properties, present = self._failure_properties(item, reason, error), readable(item.arrival.content).properties()
         return {name: value for name, value in properties.items() if value is not None or name in present}
+
+    def report_copy(self, item: WorkItem, reason: str = "parked") -> None:
+        """Emit `parked` for a further delivery of a parked message, which is dropped."""
+        self._emit("parked", item, logging.INFO, "is already parked: this copy is acknowledged, not run", reason=reason)
 
     def _report_parked(self, item: WorkItem, reason: str) -> None:
         """Emit `parked`. For a failed message, which has no `in_doubt` event, include instructions for resolving it."""

@@ -28,6 +28,7 @@ REUSED_ID_ADVICE = (
     "To run such messages, give each a unique `uuid` property, set `id_from`, "
     "or declare the trigger with in_doubt='run' and options=TriggerOptions(body_check=True)."
 )
+CORRECTION_HINT = "The earlier message failed or was parked, so this one may be its correction."
 MAY_HAVE_UNSENT_MESSAGES = frozenset(
     (
         "abandoned",

@@ -35,10 +35,12 @@ from jmsclient.history.entries import (
     State,
 )
 from jmsclient.history.positions import POSITION_TTL
+from jmsclient.trigger.decision import FAILURE_OUTCOMES
 from jmsclient.trigger.declaration.joins import SET_SOURCE, JoinSpec
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.call_record import UNCONFIRMED
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
-from jmsclient.trigger.state.work_item import WorkItem
+from jmsclient.trigger.state.work_item import WorkItem, readable_body_hash
 
 OnReply = Callable[[WorkItem, Reply], None]
 OnReplies = Callable[[Sequence[WorkItem], Sequence[Reply]], None]
@@ -267,6 +269,7 @@ class HistoryCommands:
         self._worker = worker
         self._outbox = declaration.outbox
         self._same_transaction = declaration.same_transaction
+        self._hashes_failures = declaration.options.body_check is None and declaration.join is None
         self._templates: dict[tuple[object, ...], Command] = {}
 
     def claims(self, items: Sequence[WorkItem], *, take_over: bool, despite_loss: bool, decided: bool = False) -> CommandBatch:
@@ -302,11 +305,13 @@ class HistoryCommands:
 
     def complete(self, item: WorkItem, outcome: str) -> Complete:
         """Return the command that marks one message as completed."""
-        return Complete(**self.key(item), history_ttl=self._ttl, outcome=outcome)
+        body_hash = self.hash_failure(item) if outcome in FAILURE_OUTCOMES else None
+        return Complete(**self.key(item), history_ttl=self._ttl, outcome=outcome, body_hash=body_hash)
 
     def release(self, item: WorkItem, to: State, lease: float, reason: str | None = None) -> Release:
         """Return the command that moves a claimed entry to the state `to`, keeping a lease of `lease` seconds."""
-        return Release(**self.key(item), history_ttl=self._unfinished_ttl, to=to, lease=lease, reason=reason or to.value)
+        reason, body_hash = reason or to.value, self.hash_failure(item) if to is State.FAILED else None
+        return Release(**self.key(item), history_ttl=self._unfinished_ttl, to=to, lease=lease, reason=reason, body_hash=body_hash)
 
     def renew(self, item: WorkItem) -> Renew:
         """Return the command that renews the message's lease."""
@@ -326,8 +331,14 @@ class HistoryCommands:
             reason=reason,
             delivery_count=item.arrival.delivery_count,
             owner=owner,
-            body_hash=item.body_hash,
+            body_hash=self.hash_failure(item) if item.parked is None or item.claimed else None,
         )
+
+    def hash_failure(self, item: WorkItem) -> bytes | None:
+        """Set and return the body hash that tells a failed or parked message from its correction (TR-47)."""
+        if item.body_hash is None and self._hashes_failures and item.call.state is not UNCONFIRMED:  # such a handler has succeeded
+            item.body_hash = readable_body_hash(item.arrival.content) or b""
+        return item.body_hash
 
     def join(self, item: WorkItem, join: JoinSpec, activation: str, slot: str, envelope: bytes) -> Join:
         """Return the command that stores the message in the join set for `activation`. `slot` names its place in that set."""

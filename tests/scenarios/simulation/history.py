@@ -104,7 +104,8 @@ class HistoryServer:
         if self.losses and not command.undeterred and self.store.lookup(command.trigger, command.id, source=command.source) is None:
             return Reply(done=False, cautious=True)
         (reply,) = self.store.exchange([command])
-        if command.brief and not reply.done and reply.entry is not None and reply.entry.state is State.COMPLETED:
+        is_completed = not reply.done and reply.entry is not None and reply.entry.state is State.COMPLETED
+        if command.brief and is_completed and reply.entry.body_hash in (None, command.body_hash):
             return KNOWN
         return replace(reply, cautious=True) if self.losses else reply
 

@@ -15,7 +15,15 @@ from jmsclient.trigger.state.work_item import WorkItem
 COMMANDS = HistoryCommands(
     cast(
         Any,
-        SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False, same_transaction=False, has_stream_subscription=False),
+        SimpleNamespace(
+            options=SimpleNamespace(body_check=False),
+            name="t",
+            lease=5.0,
+            history_ttl=50.0,
+            outbox=False,
+            same_transaction=False,
+            has_stream_subscription=False,
+        ),
     ),
     "host:1",
 )
