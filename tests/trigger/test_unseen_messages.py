@@ -3,9 +3,11 @@
 import queue
 from dataclasses import replace
 
+import fakeredis
 import pytest
 
 from jmsclient import Message, Worker
+from jmsclient.history.redis.store import RedisHistory
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
@@ -34,8 +36,9 @@ def count_unseen_messages(monkeypatch, *, by):
 class Shop:
     """A worker whose handler waits for `proceed`."""
 
-    def __init__(self, backend):
-        self.backend, self.worker, self.ran, self._permits = backend, Worker(backend.url + RECONNECT), [], queue.SimpleQueue()
+    def __init__(self, backend, history=None):
+        self.backend, self.ran, self._permits = backend, [], queue.SimpleQueue()
+        self.worker = Worker(backend.url + RECONNECT, history=history)
         self.worker.trigger(Q, prefetch=10)(self.book)
 
     def book(self, message: Message):
@@ -99,3 +102,20 @@ def test_only_a_first_delivery_with_an_id_is_remembered_and_only_once(message_id
     unseen = UnseenMessages("book", None, counts_losses=True)
     unseen.lost([arrival(first_count)])
     assert [unseen.take(arrival(first_count + 1)) for _ in range(2)] == [expected, False]
+
+
+@pytest.mark.rule("TR-53")
+@pytest.mark.parametrize(("loses_data_again", "ran", "parked"), [(False, "abc", []), (True, "a", ["history_lost"] * 2)])
+def test_buffered_messages_are_in_doubt_if_the_history_loses_data_after_their_return(
+    backend, monkeypatch, loses_data_again, ran, parked
+):
+    count_unseen_messages(monkeypatch, by=1)
+    server = fakeredis.FakeRedis()
+    history = RedisHistory(server)
+    with (shop := Shop(backend, history)).worker:
+        backend.deliver(Q, list("abc"))
+        shop.lose_link(running="a", buffered=2)
+        if loses_data_again:  # another worker may have run the returned messages, and their entries are lost
+            server.flushall()
+        shop.finish()
+        assert ("".join(shop.ran), [message.reason for message in history.in_doubt(Q)]) == (ran, parked)

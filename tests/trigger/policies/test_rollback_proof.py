@@ -12,7 +12,7 @@ from jmsclient.transport.contract import Receiver
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.rule("TR-37"), pytest.mark.slow]
+pytestmark = pytest.mark.rule("TR-37")
 
 
 @pytest.fixture
@@ -45,19 +45,24 @@ def run(monkeypatch, tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_fresh_return_runs_without_waiting_for_the_lease(run):
     assert run(("first", 0.0)) == ([(2, True)], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [100.0, math.inf])
 def test_old_or_lost_copy_is_fetched_again_before_it_runs(run, age):
     assert run(("first", age), ("first", 0.0)) == ([(3, True)], [])
 
 
-@pytest.mark.parametrize("provenance", [("repeat", 0.0), ("first", None), None])
+@pytest.mark.parametrize(
+    "provenance", [("repeat", 0.0), *(pytest.param(each, marks=pytest.mark.slow) for each in (("first", None), None))]
+)
 def test_message_without_proof_is_parked(run, provenance):
-    assert run(*[provenance] * 20, lease=1) == ([], ["abandoned"])
+    assert run(*[provenance] * 20, lease=0.5) == ([], ["abandoned"])
 
 
+@pytest.mark.slow
 def test_resolver_decides_without_waiting_for_the_lease(run):
     assert run(("first", 0.0), resolver=lambda request: Status.IN_DOUBT) == ([], ["resolver"])
