@@ -46,7 +46,10 @@ class Arrival:
         "settled",
         "size",
         "tag",
+        "unmarked",
     )
+    unmarked: bool
+    """Set only for a first delivery without a count: the broker marks messages after a lost connection, but not this one."""
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
     key_bodies: dict[int, Any] | None

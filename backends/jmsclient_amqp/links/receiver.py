@@ -270,6 +270,7 @@ class AmqpReceiver(Receiver):
                     if product.peek_lock:
                         header = header._replace(durable=True)
                     count, persistent, expires_at = count_of(header), header.durable, layout.expires_at(now)
+                    is_unmarked = product.marks_redeliveries and not header.delivery_count
                     # RabbitMQ 4.3 and later also report a delivery count for classic queues.
                     if is_derived and count > 1 and product.needs_queue_declaration:
                         count = max(count, exact_count(header))
@@ -285,6 +286,8 @@ class AmqpReceiver(Receiver):
                 arrival.expires_at = expires_at
                 arrival.locked_until = None
                 arrival.handed_over = False
+                if is_unmarked:
+                    arrival.unmarked = True
                 if not settled:
                     held[number] = arrival
                 add(arrival)

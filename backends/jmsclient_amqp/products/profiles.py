@@ -57,6 +57,8 @@ class ProductProfile:
     """Whether a quorum queue may redeliver a message that has run, without incrementing its delivery count."""
     counts: bool = True
     """Whether the delivery count in the message header is reliable."""
+    marks_redeliveries: bool = False
+    """Whether an unreliable count in the header is at least raised by a lost connection, so that 0 means a first delivery."""
     confirms_link_close: bool = True
     """Whether the broker responds to a closing detach with a closing detach, instead of a plain detach."""
     end_timeout: float | None = None
@@ -194,6 +196,7 @@ CLASSIC: Final = ProductProfile(
     dead_letters_non_persistent=False,
     address_format=AddressFormat(topic_prefix="topic://", temporary_prefixes=("temp-topic://",)),
     counts=False,
+    marks_redeliveries=True,
     delays_if_offered=True,
     keeps_returned=True,
     temporary_names="temp-(queue|topic)://",

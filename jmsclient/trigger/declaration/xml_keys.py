@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import sha256
 from typing import Any, Final
 
@@ -12,9 +13,10 @@ _ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;"}
 
 
 class ElementKey(str):
-    """The key of an element with children. `joined_text` is its key in earlier releases, which other elements may share."""
+    """The key of an element with children. `qualified` is its key in 0.5.0, and `joined_text` its ambiguous key before that."""
 
-    __slots__ = ("joined_text",)
+    __slots__ = ("joined_text", "qualified")
+    qualified: str
     joined_text: str
 
 
@@ -27,7 +29,7 @@ class AmbiguousId(tuple[str, str]):
 class ElementId(tuple[str, str]):
     """The history id and source of an `ElementKey`."""
 
-    earlier: AmbiguousId | None
+    earlier: list[tuple[str, str]]
 
 
 def element_key(element: Any) -> str:
@@ -36,19 +38,28 @@ def element_key(element: Any) -> str:
     values = (value.strip() for part in element.iter() for name, value in part.items() if not name.startswith(_SCHEMA_ATTRIBUTE))
     if not any(isinstance(child.tag, str) for child in element) or not (text or any(values)):
         return text
-    key = ElementKey(_canonical(element))
-    key.joined_text = text
+    key = ElementKey(_canonical(element, _local_names))
+    key.qualified, key.joined_text = _canonical(element, lambda part: (part.tag, part.items())), text
     return key
 
 
-def _canonical(element: Any) -> str:
-    """Write an element without prefixes or indentation. Hash a long one, because each name repeats its namespace."""
-    tag, text = element.tag.translate(_ESCAPES), element.text or ""
-    attributes = (f' {name.translate(_ESCAPES)}="{value.translate(_ESCAPES)}"' for name, value in sorted(element.items()))
+def _local_names(element: Any) -> tuple[str, list[tuple[str, str]]]:
+    """Return the tag and the attributes without namespaces. Of the `xsi:` attributes, only `nil` and `type` describe content."""
+    items = [(name.rpartition("}")[2], value) for name, value in element.items() if not name.startswith(_SCHEMA_ATTRIBUTE)]
+    kept = ((f"xsi:{name}", element.get(_SCHEMA_ATTRIBUTE + name)) for name in ("nil", "type"))
+    items += [(name, value.strip(WHITE_SPACE).rpartition(":")[2]) for name, value in kept if value is not None]
+    return element.tag.rpartition("}")[2], items
+
+
+def _canonical(element: Any, names_of: Callable[[Any], tuple[str, list[tuple[str, str]]]]) -> str:
+    """Write an element without prefixes or indentation, and hash a long one."""
+    tag, items = names_of(element)
+    tag, text = tag.translate(_ESCAPES), element.text or ""
+    attributes = (f' {name.translate(_ESCAPES)}="{value.translate(_ESCAPES)}"' for name, value in sorted(items))
     parts = ["<", tag, *attributes, ">"]
     for child in element:
         if isinstance(child.tag, str):  # a decoder's tree may also have comments
-            parts += text.strip(WHITE_SPACE).translate(_ESCAPES), _canonical(child)
+            parts += text.strip(WHITE_SPACE).translate(_ESCAPES), _canonical(child, names_of)
             text = ""
         text += child.tail or ""
     written = "".join((*parts, text.strip(WHITE_SPACE).translate(_ESCAPES), f"</{tag}>"))

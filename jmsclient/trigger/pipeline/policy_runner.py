@@ -7,12 +7,12 @@ Requires the pipeline lock. Rules: IF-12, TR-45, TR-55, TR-57, TR-67.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import random
 from typing import Any
 
-from jmsclient.history.entries import Claim, Reply
+from jmsclient.history.entries import Abandon, Claim, Entry, Reply
 from jmsclient.transport.contract import RELEASE, Arrival, Verb
 from jmsclient.trigger.declaration.joins import messages
 from jmsclient.trigger.execution.dead_letters import DeadLetterSender
@@ -30,6 +30,7 @@ from jmsclient.trigger.state.effects import (
     MarkCompleted,
     PolicySteps,
     QueryHistory,
+    ReadEntries,
     Redeliver,
     Resolve,
     SendCopy,
@@ -157,6 +158,8 @@ class PolicyRunner:
         match effect:
             case QueryHistory():
                 self._query_history(item, effect)
+            case ReadEntries(keys=keys):
+                self._read_entries(item, keys)
             case Resolve(request=request):
                 call = ResolverCall(item, request, self._clock.monotonic())
                 self._resolver_deadlines[call] = call.started + self._resolver_timeout
@@ -187,6 +190,18 @@ class PolicyRunner:
             self.decide_without_history(item)
         else:
             history.add(effect.command, item, on_reply, self._history_status.add_unclaimed)
+
+    def _read_entries(self, item: WorkItem, keys: Sequence[tuple[str, str]]) -> None:
+        def on_reply(item: WorkItem, reply: Reply) -> None:
+            entries.append(reply.entry)
+            if len(entries) == len(keys):
+                self._resume(item, entries)
+
+        entries: list[Entry | None] = []
+        assert self._context.history is not None
+        for id_, source in keys:  # `Abandon` only reads, because the entry cannot have this delivery's token
+            command = Abandon(trigger=self._context.declaration.name, id=id_, source=source, token=item.token)
+            self._context.history.add(command, item, on_reply)
 
     def _on_claim_reply(self, item: WorkItem, reply: Reply) -> None:
         if reply.done:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeAlias
@@ -29,6 +29,13 @@ class QueryHistory:
 
     command: Command
     resend: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class ReadEntries:
+    """Reads the entries under these ids and sources in one round trip. The policy receives an `Entry` or None for each."""
+
+    keys: Sequence[tuple[str, str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,5 +121,6 @@ class Defer:
     seconds: float
 
 
-PolicySteps: TypeAlias = Generator[QueryHistory | Resolve | SendCopy | Wait, Any, FinalAction | MarkCompleted | Redeliver | Defer]
-Step: TypeAlias = Generator[QueryHistory | Resolve | SendCopy | Wait, Any, None]
+Effect: TypeAlias = QueryHistory | ReadEntries | Resolve | SendCopy | Wait
+PolicySteps: TypeAlias = Generator[Effect, Any, FinalAction | MarkCompleted | Redeliver | Defer]
+Step: TypeAlias = Generator[Effect, Any, None]

@@ -102,8 +102,8 @@ class WorkItem:
     """Whether the broker refuses the dead letter because of its size or format. A serial trigger then does not wait for the
     message.
     """
-    earlier_key: tuple[str, str] | None = None
-    """The different id and source that earlier releases gave this message, until the history has been searched for them."""
+    earlier_keys: Sequence[tuple[str, str]] = ()
+    """The different ids and sources that earlier releases gave this message, newest first, which the history may have."""
     entry: Entry | None = None
     failed_among_successes: bool = False
     """Whether other messages succeeded in the batch, or the group of calls, in which this message last failed."""

@@ -6,7 +6,10 @@ import threading
 import time
 from unittest.mock import patch
 
+import fakeredis
+
 from jmsclient import Delivery, Session, Status
+from jmsclient.history.redis.store import RedisHistory
 from tests.acceptance import network
 from tests.acceptance.catalogue import also_transacted, scene
 from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
@@ -273,3 +276,18 @@ def subscription_backlog_runs_after_a_lost_connection(stage):
         is_cut.set()
         wait_until(lambda: set(runs) == set(numbers(6)), message=lambda: f"Of 6 messages, these ran: {runs}")
     expect("dead letters that never ran", {dead.text for dead in stage.drain(stage.failed)} - {"0"}, set())
+
+
+@scene
+def first_deliveries_run_although_the_history_is_new(stage):
+    if stage.connection.capabilities.delivery_count == "none" and stage.connection.metadata.provider_name != "ActiveMQ":
+        raise NotApplicable("the broker does not mark redeliveries")
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+
+    stage.send(*numbers(3))
+    with RedisHistory(fakeredis.FakeRedis()) as history, stage.worker(book, history=history):
+        wait_for_runs(runs, 3)
+    expect("runs", runs, numbers(3))

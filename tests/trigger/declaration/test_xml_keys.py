@@ -10,7 +10,8 @@ from jmsclient import Message, MessageFormatError
 from jmsclient.trigger.declaration.keys import key_function
 
 TEXTS = ["", "1", "2", "12", "1 2", "<a>1</a>", "&lt;", "<", '1" y="2', "1" * 200]
-NAMES = [("", "a"), ("", "b"), ("urn:a", "a"), ("urn:b", "a")]
+NAMES = ["a", "b"]
+XSI = "http://www.w3.org/2001/XMLSchema-instance"
 
 
 def key_of(text, path="*"):
@@ -29,13 +30,14 @@ def content(choices, depth=2):
 
 
 def spelling(element, generator):
-    """Write content with random prefixes, attribute order, indentation, comments and escapes."""
+    """Write content with random namespaces, prefixes, attribute order, indentation, comments and escapes."""
 
     def padded(text):
         before, after = generator.choices(["", "\n  ", "\r\n\t", "<!-- note -->"], k=2)
         return before + generator.choice([escape(text), f"<![CDATA[{text}]]>"]) + after
 
-    (namespace, name), attributes, text, children = element
+    name, attributes, text, children = element
+    namespace = generator.choice(["", "urn:a", "urn:b"])
     prefix = generator.choice(["", "p", "q"]) if namespace else ""
     tag, declaration = (f"{prefix}:{name}", f"xmlns:{prefix}") if prefix else (name, "xmlns")
     pairs = generator.sample([*attributes, (declaration, namespace)], len(attributes) + 1)
@@ -59,6 +61,19 @@ def test_stored_forms_do_not_change():
     assert key_of('<Key v="1">\n <Shop> 1 </Shop>\n <No of="a"/>\n</Key>') == '<Key v="1"><Shop>1</Shop><No of="a"></No></Key>'
     assert key_of('<Key v="1"> 1 <!-- note -->2 </Key>') == "1 2"
     assert key_of(f"<a><b/>{'1' * 200}</a>") == "<#5635930a8506ad56f1339f08bc2aabd33be9aec4753a94b23f69ff8339351ce8>"
+
+
+def test_only_nil_and_the_local_type_remain_of_the_schema_attributes():
+    key = key_of(
+        f'<Key xmlns="urn:a" xmlns:i="{XSI}" xmlns:p="urn:p" i:schemaLocation="urn:a a.xsd">'
+        '<No i:type="p:Iban" p:of="b">1</No><Shop i:nil="true"/></Key>'
+    )
+    assert key == '<Key><No of="b" xsi:type="Iban">1</No><Shop xsi:nil="true"></Shop></Key>'
+
+
+def test_order_key_does_not_depend_on_the_namespace():
+    order_key = key_function("order_by", "xpath:{*}Id")
+    assert len({order_key(Message(f'<Acct xmlns="urn:{kind}"><Id><Iban>1</Iban></Id></Acct>')) for kind in "ab"}) == 1
 
 
 @pytest.mark.parametrize(

@@ -1,12 +1,16 @@
-"""A message is parked if the history knows its XML key only as joined text, which earlier releases stored."""
+"""The XML keys that earlier releases stored are honoured: joined text, and the form of 0.5.0 with namespaces."""
 
 from xml.etree.ElementTree import Element
 
+import fakeredis
 import pytest
 
-from jmsclient import Worker, connect
+from jmsclient import TriggerOptions, Worker, connect
 from jmsclient.cli.main import main
-from jmsclient.history import open_history
+from jmsclient.history import Abandon, State, open_history
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.redis.store import RedisHistory
+from jmsclient.testing import ScriptedBackend
 from tests.support.waiting import wait_until
 
 
@@ -46,3 +50,55 @@ def test_message_with_an_earlier_key_waits_for_a_decision(tmp_path, settings):
         with worker_with("xpath:Key"):
             wait_until(lambda: len(booked) == 4)
     assert sorted(booked) == sorted(order(*key) for key in ((1, 23), (12, 3), (4, 56), (45, 6)))
+
+
+QUEUE = "queue:///in"
+QUALIFIED = "<{urn:v1}Key><{urn:v1}No>1</{urn:v1}No></{urn:v1}Key>"
+
+
+def run(history, *documents, delivery_count=1, **settings):
+    """Process an order for each namespace and number. Return how many ran, and the reasons of the parked ones."""
+    booked = []
+    with ScriptedBackend() as backend:
+        worker = Worker(backend.url, history=history)
+
+        @worker.trigger(QUEUE, name="orders", id_from="xpath:{*}Key", **settings)
+        def book(body: str):
+            booked.append(body)
+
+        bodies = [f'<Order xmlns="{namespace}"><Key><No>{number}</No></Key></Order>' for namespace, number in documents]
+        backend.deliver(QUEUE, bodies, delivery_count=delivery_count)
+        with worker:
+            wait_until(lambda: not backend.waiting(QUEUE) and not backend.unsettled(QUEUE))
+    return len(booked), [parked.reason for parked in history.in_doubt("orders")]
+
+
+def test_resend_in_another_namespace_is_a_duplicate():
+    assert run(MemoryHistory(), ("urn:v1", 1), ("urn:v2", 1), ("", 1), ("urn:v2", 2)) == (2, [])
+
+
+@pytest.mark.parametrize("delivery_count", [1, 2], ids=["resend", "redelivery"])
+def test_completed_entry_with_namespaces_makes_a_duplicate_even_in_a_cautious_history(delivery_count):
+    history = RedisHistory(fakeredis.FakeRedis())
+    for key in (QUALIFIED, "1"):
+        history.complete("orders", key, source="key", token="earlier")
+    assert run(history, ("urn:v1", 1), delivery_count=delivery_count) == (0, [])
+    assert history.lookup("orders", "<Key><No>1</No></Key>", source="key") is None
+
+
+def test_abandoned_entry_with_namespaces_is_taken_over_and_completed():
+    history = MemoryHistory()
+    history.claim("orders", QUALIFIED, source="key", token="earlier", lease=0.0)
+    assert run(history, ("urn:v1", 1), ("urn:v1", 1), options=TriggerOptions(abandoned="retry")) == (1, [])
+    assert history.lookup("orders", QUALIFIED, source="key").state is State.COMPLETED
+
+
+def test_both_earlier_forms_are_read_in_one_round_trip(monkeypatch):
+    def exchange(commands):
+        reads.append([command.id for command in commands if isinstance(command, Abandon)])
+        return MemoryHistory.exchange(history, commands)
+
+    history, reads = MemoryHistory(), []
+    monkeypatch.setattr(history, "exchange", exchange)
+    assert run(history, ("urn:v1", 1)) == (1, [])
+    assert list(filter(None, reads)) == [[QUALIFIED, "1"]]
