@@ -15,6 +15,7 @@ from tests.support.waiting import wait_until
 
 FOLDER = Path(__file__).parents[2] / "examples/containers"
 TOKEN = "0123456789abcdef"
+LOWER_BOUND = "jmsclient_destination_messages_at_least"
 TARGET_LABELS = {"job", "instance"}  # Prometheus adds these
 
 
@@ -28,7 +29,9 @@ def scraped():
         wait_until(lambda: worker.relays["book"].counted)
         text = client.get("/metrics", headers={"Authorization": f"Bearer {TOKEN}"}).text
     samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
-    return {sample.name: TARGET_LABELS | set(sample.labels) for sample in samples}
+    series = {sample.name: TARGET_LABELS | set(sample.labels) for sample in samples}
+    assert f"# TYPE {LOWER_BOUND} gauge" in text  # it has samples only if a Java client stops counting
+    return series | {LOWER_BOUND: series["jmsclient_destination_messages_current"]}
 
 
 def problems(query, caption, scraped):
@@ -48,6 +51,7 @@ def test_dashboard_uses_only_series_and_labels_that_exist(scraped):
     queries = [(target["expr"], target["legendFormat"]) for panel in dashboard["panels"] for target in panel["targets"]]
     queries += [(variable["query"], "") for variable in dashboard["templating"]["list"] if variable["type"] == "query"]
     assert len(queries) > 10
+    assert any(LOWER_BOUND in query for query, _ in queries)
     assert {query: found for query, legend in queries if (found := problems(query, legend, scraped))} == {}
 
 
