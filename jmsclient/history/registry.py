@@ -15,6 +15,7 @@ from typing import Any
 from jmsclient.clock import Duration, to_seconds
 from jmsclient.errors import ConfigurationError, StoreError, StoreFormatError
 from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory
+from jmsclient.history.url_file import UrlFile
 from jmsclient.options import check_key_part
 from jmsclient.system.sqlite_files import SQLITE_ERRORS, is_damage
 from jmsclient.transport.credentials import check_text
@@ -189,7 +190,7 @@ def _is_installed(*packages: str) -> bool:
 
 def _open_asyncpg(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     """Open SQLAlchemy's URL of an application that has no psycopg, so that the commands work there."""
-    from sqlalchemy import make_url
+    from sqlalchemy import event, make_url
     from sqlalchemy.exc import ArgumentError
     from sqlalchemy.ext.asyncio import create_async_engine
 
@@ -202,6 +203,8 @@ def _open_asyncpg(url: str, namespace: str, operation_timeout: float) -> Documen
         engine = create_async_engine(parsed, connect_args=behind_pgbouncer)
     except (ArgumentError, ValueError):  # the error's text may contain part of the password
         raise _invalid_postgresql_url(url) from None
+    file = UrlFile(url, lambda text: make_url(text).translate_connect_args(username="user"))
+    event.listen(engine.sync_engine, "do_connect", lambda _dialect, _record, _args, given: given.update(file.credentials()))
     history = SqlHistory(engine, namespace=namespace, operation_timeout=operation_timeout)
     history.transaction_styles = ()  # a handler's connection must not change its type when psycopg is installed
     history.display_url = without_secrets(url)
@@ -225,10 +228,11 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
         _check_postgresql(url, settings)
     except (psycopg.Error, ValueError):  # the error's text may contain part of the password
         raise _invalid_postgresql_url(url) from None
+    file = UrlFile(url, conninfo.conninfo_to_dict)
 
     def connect() -> psycopg.Connection:
         # Handlers use this connection too, and their prepared statements would collide behind PgBouncer.
-        return psycopg.connect(conninfo.make_conninfo(**settings), prepare_threshold=None)
+        return psycopg.connect(conninfo.make_conninfo(**settings | file.credentials()), prepare_threshold=None)
 
     history = SqlHistory(connect, namespace=namespace, operation_timeout=operation_timeout)
     history.transaction_styles = ("plain", "async")
@@ -250,7 +254,10 @@ def _open_mysql(url: str, namespace: str, operation_timeout: float) -> DocumentH
         raise ConfigurationError(
             f"history {without_secrets(url)!r}: the package PyMySQL is not installed; run: pip install 'jmsclient[mysql]'"
         ) from error
-    history = SqlHistory(lambda: mysql_url.connect(settings), namespace=namespace, operation_timeout=operation_timeout)
+    file = UrlFile(url, mysql_url.parse)
+    history = SqlHistory(
+        lambda: mysql_url.connect(settings | file.credentials()), namespace=namespace, operation_timeout=operation_timeout
+    )
     history.display_url = without_secrets(url)
     return history
 

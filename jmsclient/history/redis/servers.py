@@ -117,7 +117,10 @@ class SentinelMaster(Servers):
 
 
 class Cluster(Servers):
-    """A Redis Cluster. Its nodes are discovered at the first request."""
+    """A Redis Cluster. Its nodes are discovered at the first request.
+
+    If it refuses CLUSTER SLOTS, all requests go to the first host, which is then taken for a proxy in front of the shards.
+    """
 
     is_cluster = True
 
@@ -125,15 +128,18 @@ class Cluster(Servers):
         self._address = address
         self._lock = threading.Lock()  # guards creating and refreshing the client
         self._client: Any = None
+        self._proxy = redis.Redis(*address.hosts[0], **address.settings)
         self._stale = False
 
     def pool(self, key: bytes | str) -> Any:
-        client = self._current()
+        if (client := self._current()) is self._proxy:
+            return client.connection_pool
         raw = key.encode() if isinstance(key, str) else key
         return client.get_redis_connection(client.nodes_manager.get_node_from_slot(key_slot(raw))).connection_pool
 
     def pools(self) -> list[Any]:
-        client = self._current()
+        if (client := self._current()) is self._proxy:
+            return [client.connection_pool]
         return [client.get_redis_connection(node).connection_pool for node in client.get_primaries()]
 
     def invalidate(self) -> None:
@@ -144,10 +150,11 @@ class Cluster(Servers):
             client, self._client = self._client, None
         if client is not None:
             client.close()
+        self._proxy.close()
 
     def _current(self) -> Any:
         with self._lock:
-            if self._client is None:
+            if self._client is None or (self._stale and self._client is self._proxy):
                 self._client = self._connect()
             elif self._stale:
                 self._client.nodes_manager.initialize()
@@ -157,7 +164,12 @@ class Cluster(Servers):
     def _connect(self) -> Any:
         node_class = cast(Any, ClusterNode)  # redis-py has no type annotations for this class
         nodes = [node_class(host, port) for host, port in self._address.hosts]
-        return RedisCluster(startup_nodes=nodes, **self._address.settings)
+        try:
+            return RedisCluster(startup_nodes=nodes, **self._address.settings)
+        except redis.exceptions.RedisClusterException as error:
+            if "mode is not enabled" not in str(error):  # redis-py's text for any refusal of CLUSTER SLOTS
+                raise
+            return self._proxy
 
 
 def open_servers(address: Address) -> Servers:
@@ -207,6 +219,11 @@ class ConnectionManager:
             reopened.add(connection)
             self._forget_server_info(connection)
             connection.disconnect()  # the next request reconnects
+        try:
+            connection.re_auth()  # the pool sends a renewed token only when it gets the connection back
+        except BaseException:
+            self.release(pool, connection, reusable=False)
+            raise
         return connection
 
     def _take(self, pool: Any) -> Any:
@@ -253,6 +270,10 @@ class ConnectionManager:
             connection.register_connect_callback(self._forget_server_info)
         return info
 
+    def forget_servers(self) -> None:
+        """Drop all cached information, because a proxy may have moved open connections to another server."""
+        self._server_info = WeakKeyDictionary()
+
     def _forget_server_info(self, connection: Any) -> None:
         """Drop the cached information when a connection reconnects, because it may now reach another server."""
         self._server_info.pop(connection, None)
@@ -275,7 +296,9 @@ def receive(connection: Any, count: int) -> list[Any]:
     responses: list[Any] = []
     for _ in range(count):
         try:
-            responses.append(connection.read_response())
+            response = connection.read_response()
+            # RESP3 has maps where RESP2 has lists of alternating names and values.
+            responses.append([part for pair in response.items() for part in pair] if isinstance(response, dict) else response)
         except redis.exceptions.ResponseError as error:
             responses.append(error)
     return responses

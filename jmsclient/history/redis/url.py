@@ -14,11 +14,13 @@ from urllib.parse import parse_qsl, urlencode, urlsplit, urlunsplit
 
 from redis.backoff import NoBackoff
 from redis.connection import Connection, SSLConnection, parse_url
+from redis.credentials import CredentialProvider
 from redis.exceptions import RedisError
 from redis.retry import Retry
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import OPERATION_TIMEOUT
+from jmsclient.history.url_file import Parser, UrlFile
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter
 from jmsclient.url_parameters import parse_boolean, parse_keyword
 
@@ -62,6 +64,18 @@ class Address:
     display_name: str = "redis"
 
 
+class _FileCredentials(CredentialProvider):
+    """Gives redis-py the current credentials of the history's URL file, for each new connection."""
+
+    def __init__(self, file: UrlFile) -> None:
+        self._file = file
+
+    def get_credentials(self) -> Any:
+        credentials = self._file.credentials()
+        password = credentials.get("password", "")
+        return (credentials["username"], password) if "username" in credentials else (password,) if password else ()
+
+
 def parse_confirm(text: str) -> ConfirmPolicy:
     """Parse `none`, `fsync` or `replicas(N)` with N >= 1. Raises ConfigurationError."""
     if keyword := parse_keyword(text, ("none", "fsync")):
@@ -86,7 +100,10 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
     """
     scheme, _, kind = url.partition(":")[0].lower().partition("+")
     try:
-        return _parse(url, scheme, kind, operation_timeout)
+        address = _parse(url, scheme, kind, operation_timeout)
+        _follow_file(address.settings, url, lambda text: _parse(text, scheme, kind, operation_timeout).settings)
+        _follow_file(address.sentinel, url, lambda text: _parse(text, scheme, kind, operation_timeout).sentinel)
+        return address
     except ConfigurationError:
         raise
     except (ValueError, TypeError, IndexError, OverflowError, MemoryError):  # the error's text may contain part of the password
@@ -97,6 +114,11 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
             f"history {name + '://…'!r}: the URL is invalid; "
             f"expected {name}://[USER:PASSWORD@]{expected_address}, user and password percent-encoded"
         ) from None
+
+
+def _follow_file(settings: dict[str, Any], url: str, parse: Parser) -> None:
+    if settings and (file := UrlFile(url, parse)).path is not None:
+        settings.update(credential_provider=_FileCredentials(file), username=None, password=None)
 
 
 def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Address:
