@@ -12,6 +12,11 @@ groups:
         expr: max by (job, trigger) (jmsclient_in_doubt_oldest_seconds) > 3600
         labels: {severity: critical}
         annotations: {summary: "A message of {{ $labels.trigger }} has waited an hour for a decision"}
+      - alert: HistoryLostData
+        # Ends when history_ttl has passed, or with jmsclient history trust.
+        expr: max by (job) (jmsclient_history_lost) > 0
+        labels: {severity: critical}
+        annotations: {summary: "The history of {{ $labels.job }} may have lost data; parked and outbox messages may be gone"}
       - alert: HandlerHangs
         expr: jmsclient_handler_longest_seconds > 300
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-"""The gauges that operators alert on: messages In Doubt and the longest running handler."""
+"""The gauges that operators alert on: messages In Doubt, the longest running handler, and a history's data loss."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ GAUGES = {
     "in_doubt.messages": ("{message}", "Parked messages that wait for a decision; may be an estimate above 10,000"),
     "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
+    "history.lost": ("", "1 while the history is cautious after a data loss; parked and outbox messages may be gone"),
 }
 """The unit and description of each gauge."""
 QUERY_TIMEOUT = 2.0
@@ -32,6 +33,8 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     values = {}
     for name, query in queries.items():
         values[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
+        if query is not None:
+            values[name]["history.lost"] = float(triggers[name].history_loss_age is not None)
         # Omit the gauges of a failed or late query, because reporting zero would wrongly clear an alert.
         if query is not None and query.wait(QUERY_TIMEOUT) and query.future.exception() is None:
             values[name] |= query.future.result()

@@ -9,6 +9,7 @@ This module also exports the names of `ids`, `results` and `tokens`.
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -361,6 +362,17 @@ class DocumentHistory(ABC):
             A value to compare with an earlier result, or None if the store does not report data loss.
         """
         return None
+
+    def seconds_since_loss(self, trigger: str) -> float:
+        """Return the age of the store's last data loss, as of its last response. Does not block.
+
+        Args:
+            trigger: The trigger's name.
+
+        Returns:
+            The seconds, or infinity if no loss is known, `trust` has dismissed it, or the store may just be new.
+        """
+        return math.inf
 
     @abstractmethod
     def statistics(self) -> dict[str, int]:

@@ -38,8 +38,11 @@ class DecisionWatch:
 
     def _poll(self) -> None:
         pipelines = {trigger.declaration.name: pipeline for trigger in self._triggers for pipeline in trigger.pipelines[:1]}
+        if pipelines and len(self._triggers) == 1:  # a single pipeline polls by itself
+            return
         try:
-            decided = set(self._history.triggers_with_decisions(list(pipelines)))
+            # Include disabled triggers, because the poll also shows whether the history has lost data or is trusted again.
+            decided = set(self._history.triggers_with_decisions([trigger.declaration.name for trigger in self._triggers]))
         except Exception:  # noqa: BLE001  # each pipeline then polls by itself, and handles the error
             decided = set(pipelines)
         for name, pipeline in pipelines.items():
@@ -47,9 +50,9 @@ class DecisionWatch:
 
 
 def watch_decisions(triggers: Iterable[RunningTrigger]) -> list[DecisionWatch]:
-    """Start a watch for each history that several of the triggers share."""
+    """Start a watch for each history that is durable, or that several of the triggers share."""
     by_history: dict[int, tuple[DocumentHistory, list[RunningTrigger]]] = {}
     for trigger in triggers:
         if (history := trigger.declaration.history) is not None:
             by_history.setdefault(id(history), (history, []))[1].append(trigger)
-    return [DecisionWatch(history, group) for history, group in by_history.values() if len(group) > 1]
+    return [DecisionWatch(history, group) for history, group in by_history.values() if history.durable or len(group) > 1]

@@ -54,6 +54,8 @@ class TriggerStatus(TypedDict):
     taken: int
     finished: int
     dead_lettered: NotRequired[int]
+    history_lost: NotRequired[float | None]
+    """The seconds since the data loss for which the history is cautious. Older workers leave it out."""
 
 
 class ProcessStatus(TypedDict):
@@ -161,4 +163,5 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         taken=buffer["buffered_taken"],
         finished=int(totals["completed"] + totals["duplicate"]),
         dead_lettered=int(totals["dead_lettered"]),
+        history_lost=trigger.history_loss_age,
     )

@@ -212,7 +212,7 @@ def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], fl
                     arguments += (setting, len(run), *(token for _, token in run))
             if keys:
                 fixed = ("jmsclient:triggers:bench", "jmsclient:mark:bench", "jmsclient:parked:{bench}", "jmsclient:entry:{bench}/")
-                conn.execute_command("EVALSHA", SHA, 4 + len(keys), *fixed, *keys, 1, run_id, 0, 0, *arguments)
+                conn.execute_command("EVALSHA", SHA, 4 + len(keys), *fixed, *keys, 1, run_id, 0, 0, "w0", 0, "", *arguments)
             before = claims
         return (measure() - started) / number
 

@@ -155,6 +155,7 @@ def test_opentelemetry_exports_all_trigger_counters_despite_reset() -> None:
         trigger_prefixes = (
             "jmsclient.trigger.",
             "jmsclient.buffer.",
+            "jmsclient.history.",
             "jmsclient.in_doubt.",
             "jmsclient.handler.",
             "jmsclient.standstill",

@@ -1,4 +1,4 @@
-"""Checks Redis for eviction, persistence, unconfirmed writes and data loss, and reports each change once (TR-51 to TR-53)."""
+"""Checks Redis for eviction, persistence and unconfirmed writes, and reports each change once (TR-51, TR-52)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable
 from typing import Any
 
 import redis
@@ -17,7 +16,6 @@ from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.failures import history_error
 from jmsclient.history.redis.servers import ConnectionManager, Request, read_info, receive, send
 from jmsclient.history.redis.url import ConfirmPolicy
-from jmsclient.history.suggestions import trust_command
 
 CHECK_INTERVAL = 60.0
 EVICTING_CHECK_INTERVAL = 5.0
@@ -26,9 +24,6 @@ EVICTION_LOG_GAP = 600.0
 CONFIRM_TIMEOUT_FRACTION = 0.75
 """The fraction of the operation timeout for which the server may wait for its replicas or its disk."""
 MIN_FSYNC_VERSION = (7, 2)
-MARK_MISSING, MARK_CHANGED = 1, 2
-NO_DATA_LOSS = b"0"
-"""The value that `jmsclient history trust` stores as the time of the last data loss. It means that nothing was lost."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
 """The errors that a cluster returns for a slot that is moving or has moved."""
 
@@ -177,48 +172,6 @@ class PersistenceCheck:
             return read_info(connection, "persistence").get("aof_enabled") == "0" and _setting(connection, "save") == ""
 
 
-class DataLossReporter:
-    """Reports that a store has lost data, or may have (TR-53). Thread-safe."""
-
-    def __init__(self, display_name: str, display_url: Callable[[], str | None]) -> None:
-        self._display_name = display_name
-        self._display_url = display_url
-        self._lock = threading.Lock()  # guards _known_loss_times
-        self._known_loss_times: dict[str, set[object]] = {}
-        """All times of data loss seen so far, by the key of the loss mark.
-
-        Keeping only the latest time is not enough, because replies may arrive out of order.
-        """
-
-    def observe(self, key: str, change: int, lost_at: object) -> None:
-        """Report a data loss once. `change` and `lost_at` are the script's result for the loss mark under `key`.
-
-        Only the first script call after a loss returns a nonzero `change`. Other processes detect the loss by a new `lost_at`.
-        """
-        if lost_at in self._known_loss_times.get(key, ()):
-            return
-        with self._lock:
-            seen = self._known_loss_times.setdefault(key, set())
-            is_new, server_changed = lost_at not in seen and lost_at != NO_DATA_LOSS, bool(seen) or change == MARK_CHANGED
-            seen.add(lost_at)
-        if is_new and (server_changed or change == MARK_MISSING):
-            text = (
-                "restarted, failed over or was emptied, and may have lost"
-                if server_changed
-                else "is new or was emptied, which deletes"
-            )
-            emit(
-                "history",
-                "history_lost",
-                f"history {self._display_name} {text} entries, parked messages and unsent outbox messages. "
-                "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
-                f"If this is a new installation or nothing was lost, run {trust_command(self._display_url())}",
-                level=logging.WARNING if server_changed else logging.INFO,
-                history=self._display_name,
-                reason="changed" if server_changed else "missing",
-            )
-
-
 def _setting(connection: Any, name: str) -> str | None:
     """Return a server setting, or None if this user may not read it."""
     send(connection, [("CONFIG", "GET", name)])
@@ -238,9 +191,10 @@ def translate_error(display_name: str, error: Exception) -> HistoryUnavailableEr
         advice = "allow EVAL and EVALSHA, or for fakeredis run: pip install 'fakeredis[lua]'"
         return HistorySetupError(f"history {display_name}: the server cannot run Lua scripts; {advice}")
     if isinstance(error, redis.exceptions.MovedError):
-        return HistoryUnavailableError(
-            f"history {display_name}: the keys moved to another node ({error}); a cluster needs a redis+cluster:// URL"
-        )
+        advice = "a cluster needs a redis+cluster:// URL, and a user who may run CLUSTER SLOTS"
+        return HistoryUnavailableError(f"history {display_name}: the keys moved to another node ({error}); {advice}")
+    if isinstance(error, redis.exceptions.ClusterCrossSlotError):
+        return HistoryUnavailableError(f"history {display_name}: the server is sharded ({error}); use a redis+cluster:// URL")
     if isinstance(error, REDIRECTIONS):
         return HistoryUnavailableError(
             f"history {display_name}: the cluster is resharding; the entries are unavailable until their slot has moved ({error})"

@@ -335,7 +335,7 @@ class ScriptCall:
     expensive part of a call.
     """
 
-    __slots__ = ("_compact", "_entries", "_keys", "_runs", "_templates", "_triggers", "mark", "triggers_key")
+    __slots__ = ("_compact", "_entries", "_keys", "_runs", "_templates", "_triggers", "known_mark", "mark", "triggers_key")
 
     def __init__(self, keys: KeyLayout, batches: Sequence[CommandBatch], cache: TemplateCache, *, compact: bool) -> None:
         """Prepare a call for at least one command. On a cluster, all commands must belong to the same trigger.
@@ -345,6 +345,7 @@ class ScriptCall:
         self._compact = int(compact)
         self._keys = keys
         self.mark = keys.mark(batches[0].like.trigger)
+        self.known_mark: tuple[str, int, bytes] = ("w0", 0, b"")  # see `KnownMark.script_arguments`
         self.triggers_key = keys.triggers(batches[0].like.trigger)
         self._triggers: dict[str, int] = {}
         self._templates: list[EncodedTemplate] = []
@@ -384,7 +385,7 @@ class ScriptCall:
         for trigger in triggers:
             arguments += (self._keys.index(trigger), self._keys.compact_root(trigger))
         arguments += entries
-        arguments += (len(triggers), run_id, confirmation, self._compact, len(templates))
+        arguments += (len(triggers), run_id, confirmation, self._compact, *self.known_mark, len(templates))
         for template in templates:
             arguments.append(len(template))
             arguments += template

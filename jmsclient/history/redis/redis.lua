@@ -2,17 +2,18 @@
 --
 -- KEYS
 --   1     the set of the indexes that contain parked messages
---   2     the loss mark
+--   2     the loss mark (mark.lua)
 --   then  two keys for each trigger in the call: its index of parked messages, and the root of its compact entries (compact.lua)
 --         The index is a sorted set by time, which is negated for decided messages.
 --   then  the entry of each command, a hash
 --
 -- ARGV
 --   1     the number of triggers
---   2     the server's run id
+--   2     the server's run id, or '' if it is unknown
 --   3     0 if the call is not confirmed, otherwise 1 + the number of replicas that will confirm it
 --   4     1 if completed ids may be stored as compact entries, otherwise 0
---   5     the number of templates; a template holds the values that several commands share
+--   5-7   the caller's stamp field in the mark, its latest stamp or 0, and the time of the last loss that it knows, or ''
+--   8     the number of templates; a template holds the values that several commands share
 --   then  each template: its length, verb, trigger number, history_ttl in milliseconds, and the verb's arguments
 --   then  the commands in the order of their entries, as runs: a template number, the number of commands, and their tokens
 --
@@ -30,19 +31,11 @@
 -- A lease is a duration in microseconds, or '' for no limit. An optional value is '' if absent, otherwise '=' and the value.
 --
 -- Result
---   The first item is {the server's time, the loss mark's state (0 unchanged, 1 missing, 2 changed), the time of the last loss}.
+--   The first item is {the server's time, the loss mark's state (0 unchanged, 1 missing, 2 changed), the time of the last loss,
+--   1 if that is an alarm and not just a new history, the new write stamp or 0}.
 --   One response per command follows: {done, lease lost, fencing token, attempt, token, previous entry}. A claim appends 1 if the
 --   store is cautious. The usual response is just the fencing token, as a number. It means: done, with the command's own token, in
 --   attempt 1, without a previous entry. It is negative if the store is cautious. 0 is the short reply for a completed message.
---
--- Fields of the loss mark (TR-53), a hash that never expires
---   r  the server's run id
---   l  the time of the last data loss; claims are cautious until their history_ttl has passed since then
---   The remaining fields matter only if replicas confirm writes:
---   c  the time of the last call that was sent for confirmation by replicas
---   u  the time of the last call without confirmation by replicas
---   n  the highest number of replicas seen
---   k  the replication id, while all replicas confirm
 --
 -- Fields of an entry. Times are in microseconds on this server's clock. Defaults are omitted, because each field costs server time.
 --   s  state                             o  outcome (default if completed: done)    e  envelope of the parked copy
@@ -56,53 +49,6 @@
 --   Without l, an unfinished entry is locked until its key expires. The key expires after history_ttl, unless it has an envelope.
 
 local VERSION = '1'
-local call = redis.call
-local clock = call('TIME')
-local now = tonumber(clock[1]) * 1000000 + tonumber(clock[2])
-
-local function integer_text(number) return string.format('%.0f', number) end
-
-local NOW = integer_text(now)
-local RUN_ID = ARGV[2]
-
-local CONFIRMING_REPLICAS = tonumber(ARGV[3]) - 1
-local MAX_FAILOVER_TIME = 300 * 1000000
-
-local function info(section)
-  local output = redis.pcall('INFO', section)
-  return type(output) == 'string' and output or ''
-end
-
--- Return whether this server has every confirmed write of the master that wrote the mark. It must have been promoted from that
--- master's replication stream, and have been running when the mark was last written. Otherwise it may have loaded an old snapshot.
-local function has_confirmed_writes(replication_id)
-  if not replication_id or replication_id ~= string.match(info('replication'), 'master_replid2:(%x+)') then return false end
-  local times = call('HMGET', KEYS[2], 'c', 'u')
-  local written, unconfirmed = tonumber(times[1] or 0), tonumber(times[2] or 0)
-  local started = (tonumber(clock[1]) - tonumber(string.match(info('server'), 'uptime_in_seconds:(%d+)') or 0) + 1) * 1000000
-  return written >= started and written - unconfirmed > MAX_FAILOVER_TIME
-end
-
--- A server without a mark, or with the mark of another run, may have lost entries.
-local mark = call('HMGET', KEYS[2], 'r', 'l', 'k', 'n')
-local lost_at = tonumber(mark[2] or '')
-local mark_change = (not lost_at and 1) or (mark[1] ~= RUN_ID and 2) or 0
-if mark_change == 2 and has_confirmed_writes(mark[3]) then
-  call('HSET', KEYS[2], 'r', RUN_ID)
-  mark_change = 0
-elseif mark_change > 0 then
-  call('HSET', KEYS[2], 'r', RUN_ID, 'l', NOW)
-  lost_at = now
-end
--- A confirmed call always writes, so that the following WAIT also covers the entries that the call only read.
-if CONFIRMING_REPLICAS > 0 then
-  local replication = info('replication')
-  local replicas = math.max(tonumber(mark[4] or 0), tonumber(string.match(replication, 'connected_slaves:(%d+)') or 0))
-  local id = replicas <= CONFIRMING_REPLICAS and string.match(replication, 'master_replid:(%x+)')
-  call('HSET', KEYS[2], 'c', NOW, 'n', replicas, 'k', id or '')
-elseif CONFIRMING_REPLICAS == 0 or mark[3] then
-  call('HSET', KEYS[2], 'u', NOW)
-end
 
 -- Decode an optional argument. Return false if it is absent.
 local function optional(value)
@@ -586,7 +532,7 @@ local compact_entries = {}
 for number = 1, trigger_count do
   compact_entries[number] = open_compact_entries(KEYS[2 + 2 * number], now, VERSION, ARGV[4] == '1')
 end
-local cursor = 5
+local cursor = 8
 local templates = {}
 for number = 1, tonumber(ARGV[cursor]) do
   local last = cursor + 1 + tonumber(ARGV[cursor + 1])
@@ -601,7 +547,7 @@ for number = 1, tonumber(ARGV[cursor]) do
   templates[number] = template
   cursor = last
 end
-local responses = {{NOW, mark_change, mark_change > 0 and NOW or mark[2]}}
+local responses = {header}
 local response_count = 1
 while cursor < #ARGV do
   local template = templates[tonumber(ARGV[cursor + 1])]
@@ -614,5 +560,12 @@ while cursor < #ARGV do
     response_count = response_count + 1
   end
   cursor = last
+end
+for number = 2, response_count do
+  local response = responses[number]
+  if response ~= 0 and (type(response) == 'number' or response[1] == 1) then
+    stamp_write()
+    break
+  end
 end
 return responses

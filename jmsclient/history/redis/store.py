@@ -4,8 +4,8 @@ The Lua script mirrors `entries.apply` on the server's clock (TR-43), with one E
 Redis function library, because clients would overwrite each other's versions. redis-py's retries are turned off, because the caller
 retries with the same token (TR-39).
 
-The script keeps a loss mark: a key with the server's run id and the time of the last data loss. A missing or changed mark shows
-that the server was emptied, restarted or replaced (TR-53).
+The script keeps a loss mark: a key with the server's run id and the time of the last data loss. A missing, changed or outdated
+mark shows that the server was emptied, restarted or replaced (TR-53).
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ from jmsclient.history.positions import SOURCE as POSITION
 from jmsclient.history.redis.compact import CompactionGate, is_bucket, lookup_requests, unexpired
 from jmsclient.history.redis.durability import (
     REDIRECTIONS,
-    DataLossReporter,
     EvictionCheck,
     PersistenceCheck,
     WriteConfirmation,
@@ -47,10 +46,11 @@ from jmsclient.history.redis.encoding import (
     namespaces_of,
     source_of,
 )
+from jmsclient.history.redis.loss import LossMarks
 from jmsclient.history.redis.notices import RedisNoticeBoard
 from jmsclient.history.redis.outbox import RedisOutbox
 from jmsclient.history.redis.parked import RedisParkedIndex
-from jmsclient.history.redis.scripts import SCRIPT, PendingCalls, ScriptRunner
+from jmsclient.history.redis.scripts import MARK_SCRIPT, PendingCalls, ScriptRunner
 from jmsclient.history.redis.servers import (
     REDIS_ERRORS,
     ConnectionManager,
@@ -58,6 +58,7 @@ from jmsclient.history.redis.servers import (
     Servers,
     SingleServer,
     open_servers,
+    read_info,
     receive,
     send,
 )
@@ -117,9 +118,7 @@ class RedisHistory(PagedHistory):
         self._runner = ScriptRunner(self._connections, self._confirmation)
         self._eviction = EvictionCheck(self._connections, display_name)
         self._persistence = PersistenceCheck(self._connections, display_name)
-        self._loss = DataLossReporter(display_name, lambda: self.display_url)
-        self._lost_at: dict[str, object] = {}  # the time of the last data loss, by the key of the loss mark
-        self._loss_mark_checked_at: dict[str, float] = {}
+        self._marks = LossMarks(display_name, lambda: self.display_url, self._connections.forget_servers)
         self._templates = TemplateCache()
         self._closed = False
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
@@ -157,7 +156,7 @@ class RedisHistory(PagedHistory):
             raise ConfigurationError(unsupported_reason)
         if policy is not None and strict:
             raise ConfigurationError(self._eviction.warning_text(policy))
-        if not self._servers.is_cluster:  # on a cluster, each trigger checks its own loss mark with its first message
+        if not self._servers.is_cluster:  # on a cluster, each trigger checks its own loss mark when it starts
             try:
                 # This command changes no entry, but makes the script check the loss mark.
                 self.exchange([Release(trigger="probe", id="probe", token=new_token())])
@@ -231,7 +230,10 @@ class RedisHistory(PagedHistory):
         return 0
 
     def lost_at(self, trigger: str) -> object:
-        return self._lost_at.get(self._keys.mark(trigger))
+        return self._marks[self._keys.mark(trigger)].lost_at
+
+    def seconds_since_loss(self, trigger: str) -> float:
+        return time.monotonic() - self._marks[self._keys.mark(trigger)].alarm_since
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         """Reset the loss marks, which are the Redis keys that record the last data loss.
@@ -252,44 +254,42 @@ class RedisHistory(PagedHistory):
         return bool(keys)
 
     def _trust(self, key: str | bytes) -> None:
-        with self._connections.connection(self._servers.pool(key)) as connection:
-            run_id = self._connections.server_info(connection).get("run_id", "")
-            send(connection, [("HSET", key, "r", run_id, "l", 0, "n", 0, "u", 0)])
+        pool = self._servers.pool(key)
+        now = self._microseconds(self._connections.execute(pool, [("TIME",)])[0])
+        with self._connections.connection(pool) as connection:
+            send(connection, [("HSET", key, "r", self._read_run_id(connection), "l", 0, "t", now, "n", 0, "u", 0)])
             (response,) = receive(connection, 1)
         if isinstance(response, Exception):
             raise response
-        if self._confirmation.replicas:
-            self._refresh_mark(key if isinstance(key, str) else key.decode())
+        self._refresh_mark(key if isinstance(key, str) else key.decode())
 
-    def _check_durability(self, mark: str) -> None:
+    def _check_durability(self, key: str) -> None:
         """Check for evictions and data loss, so that an idle trigger detects them too."""
         self._call(self._persistence.check)
         self._compaction.is_open()
         if self._eviction.is_due:
             self._call(self._eviction.check)
-        if mark not in self._loss_mark_checked_at or time.monotonic() - self._loss_mark_checked_at[mark] < MARK_REFRESH_INTERVAL:
-            return
-        self._loss_mark_checked_at[mark] = time.monotonic()
-        # Run the script only if the loss mark has changed, or if replicas confirm this client's writes. Otherwise the script would
-        # record an unconfirmed write, and workers that do use confirmation would then treat the next failover as a data loss.
-        if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
-            self._call(partial(self._refresh_mark, mark))
+        mark = self._marks[key]
+        if time.monotonic() - mark.checked_at >= MARK_REFRESH_INTERVAL:
+            mark.checked_at = time.monotonic()
+            with suppress(HistoryUnavailableError):  # a full server may refuse this, but its decisions must still be applied
+                self._call(partial(self._refresh_mark, key))
 
     def _refresh_mark(self, key: str) -> None:
-        """Run the script without commands, to rewrite the loss mark.
+        """Check the loss mark without any command. If replicas confirm writes, this also rewrites the mark.
 
         After a failover, the new master is trusted only if the mark was written while that server was already running.
         """
+        known = self._marks[key].script_arguments()
         with self._connections.connection(self._servers.pool(key)) as connection:
-            run_id = self._connections.server_info(connection).get("run_id", "")
-            send(connection, [("EVAL", SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0, 0)])
-            ((_, change, lost_at),) = connection.read_response()
-        self._record_mark(key, change, lost_at)
+            run_id = self._read_run_id(connection)
+            send(connection, [("EVAL", MARK_SCRIPT, 2, key, key, 0, run_id, self._confirmation.level, 0, *known)])
+            header = connection.read_response()
+        self._marks.record(key, header)
 
-    def _record_mark(self, key: str, mark_change: int, lost_at: object) -> None:
-        self._lost_at[key] = lost_at
-        self._loss_mark_checked_at[key] = time.monotonic()
-        self._loss.observe(key, mark_change, lost_at)
+    def _read_run_id(self, connection: Any) -> str:
+        """Return the current run id, or "" if it is unknown. Behind a proxy, the cached one may be out of date."""
+        return self._connections.server_info(connection).get("run_id", "") and read_info(connection, "server").get("run_id", "")
 
     def namespaces(self) -> dict[str, set[str]]:
         return namespaces_of(self._scan(ALL_ENTRIES_PATTERN))
@@ -342,6 +342,8 @@ class RedisHistory(PagedHistory):
     def _send_batches(self, batches: Sequence[CommandBatch]) -> Sent:
         compact = self._compaction.is_open()
         positions_by_call, calls = self._plan_calls(batches, compact=compact)
+        for call in calls:
+            call.known_mark = self._marks[call.mark].script_arguments()
         pending = self._call_scripts(calls, lambda: self._send(calls))
 
         def replies() -> list[list[Reply]]:
@@ -349,12 +351,11 @@ class RedisHistory(PagedHistory):
             for positions, call, (header, *responses) in zip(
                 positions_by_call, calls, self._call_scripts(calls, pending.responses), strict=True
             ):
-                now, change, lost_at = header
-                self._record_mark(call.mark, change, lost_at)
+                self._marks.record(call.mark, header)
                 start = 0
                 for position in positions:
                     end = start + len(batches[position].ids)
-                    results[position] = decode_replies(responses[start:end], int(now))
+                    results[position] = decode_replies(responses[start:end], int(header[0]))
                     start = end
             self._growth.count(batches, compact=compact)
             return results

@@ -68,6 +68,11 @@ class FailoverDetector:
         self._latest_completions: _Completions = {}
         self._next_check_at = -math.inf
 
+    @property
+    def known_loss_age(self) -> float:
+        """The result of `since_loss` as of the last check."""
+        return monotonic() - self._cautious_since
+
     def watch(self) -> None:
         """Check the server if that is due and no other thread is doing it. Raises HistoryUnavailableError."""
         if self.enabled and monotonic() >= self._next_check_at and self._check_lock.acquire(blocking=False):
@@ -89,7 +94,7 @@ class FailoverDetector:
         """
         depends = any(isinstance(command, Claim) and not command.undeterred for command in commands)
         if not (depends and self.enabled and self._supported) or (observation := self._inspect(driver)) is None:
-            return monotonic() - self._cautious_since
+            return self.known_loss_age
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._next_check_at = None, -math.inf
         return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at

@@ -216,6 +216,9 @@ class SqlHistory(PagedHistory):
     def lost_at(self, trigger: str) -> object:
         return self._failover.lost_at
 
+    def seconds_since_loss(self, trigger: str) -> float:
+        return self._failover.known_loss_age
+
     def has_single_writer(self) -> bool:
         with self._limited_transaction(writes=False) as driver:
             return not dialect_of(driver).has_server

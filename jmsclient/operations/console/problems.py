@@ -71,6 +71,7 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
         sources = [item for item in destinations if item["name"] in trigger["destinations"]]
         problems += _from("triggers", _state_problems(trigger, outages.get(trigger["key"])))
         problems += _from("triggers", _long_run_problems(trigger, sources, overview["at"]))
+    problems += _from("triggers", _loss_problems(overview["triggers"]))
     problems += _message_problems(overview)
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
     for destination in sorted(destinations, key=lambda item: item["name"]):
@@ -215,6 +216,16 @@ def _backlog(trigger: Json, sources: list[Json]) -> str:
     if sources and all(row["messages_current"] is not None for row in sources):
         return f"{pluralize(waiting, 'message')} waiting."
     return f"At least {pluralize(waiting, 'message')} waiting." if waiting else "The backlog is unknown."
+
+
+def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
+    if losses := {trigger["name"]: at for trigger in triggers if (at := trigger.get("history_lost_at"))}:
+        names = ", ".join(losses) if len(losses) <= MAX_UNKNOWN_NAMES else pluralize(len(losses), "trigger")
+        text = (
+            f"Parked and outbox messages of {names} may be gone, and a message that is sent again may run twice. "
+            "This lasts until history_ttl has passed. If nothing is missing, end it with jmsclient history trust."
+        )
+        yield Problem("history_lost", "wrong", "The history may have lost data", text, since=max(losses.values()))
 
 
 def _message_problems(overview: Json) -> Iterator[Problem]:

@@ -59,6 +59,7 @@ class TriggerMetrics:
             for process, trigger in process_statuses
             for run in trigger["long_runs"]
         ]
+        losses = [process.at - age for process, status in process_statuses if (age := status.get("history_lost")) is not None]
         return {
             "key": name,
             "name": short_name(name),
@@ -72,6 +73,7 @@ class TriggerMetrics:
             "kept": sum(status["kept"] for status in statuses),
             "taken": sum(status["taken"] for status in statuses),
             "dead_lettered": sum(status.get("dead_lettered", 0) for status in statuses),
+            "history_lost_at": max(losses, default=None),
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),
             "p99": max((status["p99"] for status in statuses if status["p99"] is not None), default=None),
             "rate": None if set(rates) == {None} else sum(filter(None, rates)),

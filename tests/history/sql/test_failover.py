@@ -127,12 +127,14 @@ def test_every_connection_source_detects_failover_to_lagging_standby(site, event
     assert len(losses(events)) == len(histories)
     assert all("failed over" in text and "parked messages and unsent outbox messages" in text for text in losses(events))
     assert len({history.lost_at("orders") for history in histories}) == 1
+    assert all(history.seconds_since_loss("orders") < 3600 for history in histories)
 
     assert is_cautious(site.open())  # a process that starts later
     assert len(losses(events)) == len(histories) + 1
     assert [site.open().trust(), site.open().trust()] == [True, False]
     assert not any(map(is_cautious, histories))
     assert len(losses(events)) == len(histories) + 1
+    assert {history.seconds_since_loss("orders") for history in histories} == {float("inf")}
 
 
 def test_claim_detects_data_loss_between_periodic_checks(site, events, monkeypatch):

@@ -65,6 +65,10 @@ def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, fil
     assert [(event.name, event.fields["reason"]) for event in events] == [("history_lost", "replaced")]
     with SqliteHistory(file) as later:
         assert not claim(later, "a", count=2).done
+        assert max(later.seconds_since_loss(TRIGGER), history.seconds_since_loss(TRIGGER)) < 3600
+        later.trust()
+    history.decided(TRIGGER)
+    assert history.seconds_since_loss(TRIGGER) == float("inf")
 
 
 @pytest.mark.parametrize("log", ["history.db-wal", "history.db-shm"])

@@ -84,6 +84,17 @@ class SqliteConnection:
             self._lost_at = self._read_loss(connection)
         return now < self._lost_at + claim.history_ttl
 
+    @property
+    def known_loss_age(self) -> float:
+        """The seconds since the last data loss that this process has read, or infinity."""
+        return self.now() - self._lost_at
+
+    def refresh_loss(self) -> None:
+        """Read again a loss that is on record, because another process may have run `trust`."""
+        if self._lost_at > -math.inf:
+            with self.locked() as connection:
+                self._lost_at = self._read_loss(connection)
+
     def trust(self, connection: sqlite3.Connection) -> bool:
         """Clear the recorded losses, and return whether there were any."""
         self._lost_at = -math.inf

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
-from jmsclient.history.contract import OPERATION_TIMEOUT
+from jmsclient.history.contract import OPERATION_TIMEOUT, ParkedMessage
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Reply, StoredEntry, apply
 from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.size import HistorySize
@@ -98,6 +98,13 @@ class SqliteHistory(PagedHistory):
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         with self._file.transaction() as connection:
             return self._file.trust(connection)
+
+    def seconds_since_loss(self, trigger: str) -> float:
+        return self._file.known_loss_age
+
+    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+        self._file.refresh_loss()  # a trigger calls this method regularly even while it is idle
+        return super().decided(trigger, limit=limit)
 
     @property
     def swept(self) -> int:

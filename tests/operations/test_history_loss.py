@@ -1,0 +1,46 @@
+"""A history's data loss is a console problem and a gauge for as long as the history is cautious (TR-53)."""
+
+import re
+import time
+
+import fakeredis
+import pytest
+from starlette.testclient import TestClient
+
+from jmsclient import Worker, console
+from jmsclient.exporters.scraping import render_metrics
+from jmsclient.history.redis import RedisHistory
+from jmsclient.testing import TestBroker
+from tests.support.waiting import wait_until
+
+TOKEN = "t" * 32
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-53")
+@pytest.mark.parametrize(("enabled", "ending"), [(True, "trust"), (False, "trust"), (True, "history_ttl")])
+def test_loss_is_reported_until_it_ends(monkeypatch, enabled, ending):
+    monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)
+    server = fakeredis.FakeServer()
+    client = fakeredis.FakeRedis(server=server)
+
+    def reported():
+        gauge = re.search(r"(?m)^jmsclient_history_lost\S* (\S+)$", render_metrics(worker, connected=True, depths={}).decode())
+        return float(gauge[1]), [row["text"] for row in web.get("/api/now").json()["problems"] if row["key"] == "history_lost"]
+
+    with TestBroker() as broker, RedisHistory(fakeredis.FakeRedis(server=server)) as history:
+        worker = Worker(broker.url, history=history)
+        worker.trigger("orders", enabled=enabled)(lambda: None)
+        with worker, TestClient(console(worker, tokens={"test": TOKEN}), headers={"Authorization": f"Bearer {TOKEN}"}) as web:
+            assert reported() == (0, [])
+            client.flushall()
+            wait_until(lambda: all(reported()))
+            assert "Parked and outbox messages of orders may be gone" in reported()[1][0]
+            assert worker.triggers["queue:///orders"].running is enabled
+            if ending == "trust":
+                RedisHistory(client).trust()
+            else:
+                yesterday = int((time.time() - 86400) * 1e6)
+                client.hset("jmsclient:mark", mapping={"l": yesterday, "a": yesterday})
+            wait_until(lambda: reported() == (0, []))
