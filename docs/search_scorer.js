@@ -17,6 +17,8 @@ var Scorer = {
     const stems = (text) => splitQuery(text.toLowerCase()).map((word) => stemmer.stemWord(word));
     const asked = stems(new URLSearchParams(location.search).get("q") ?? "");
     const has = (text) => asked.every((stem) => stems(text).includes(stem));
-    return score + (has(title.split(" > ")[0]) ? 50 : has(title) ? 25 : 1);
+    const { alltitles, docnames } = Search._index;
+    const inHeading = Object.entries(alltitles).some(([heading, places]) => places.some(([doc]) => docnames[doc] === page) && has(heading));
+    return score + (has(title.split(" > ")[0]) ? 50 : inHeading ? 25 : 1);
   },
 };
