@@ -7,11 +7,16 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jmsclient import errors
+from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient.transport.redaction import HIDDEN
 
 
 class MissingRequirementError(errors.ConfigurationError):
     """The Java runtime, a jar or a Java class is missing."""
+
+
+class ClientIdRefusedError(ClientIdInUseError, errors.IllegalStateError):
+    """The provider refused the client id, which JMS treats as an illegal state. A worker waits until the id is free."""
 
 
 class AddressFullError(errors.ResourceAllocationError):
@@ -54,7 +59,7 @@ _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
     "InvalidDestinationException": (errors.InvalidDestinationError, "check the name, or create it on the broker"),
     "NameNotFoundException": (errors.InvalidDestinationError, "check the JNDI name"),
     "InvalidSelectorException": (errors.InvalidSelectorError, "correct the selector"),
-    "InvalidClientIDException": (errors.IllegalStateError, "stop the other user of this client id, or choose another id"),
+    "InvalidClientIDException": (ClientIdRefusedError, "stop the other user of this client id, or choose another id"),
     "JMSSecurityException": (errors.ConfigurationError, _CHECK_USER),
     "NamingSecurityException": (errors.ConfigurationError, _CHECK_USER),
     "NoInitialContextException": (MissingRequirementError, "check jndi.java.naming.factory.initial and the classpath"),

@@ -38,6 +38,23 @@ def test_error_for_a_client_id_in_use_says_to_stop_its_user():
         connect(URL, client_id=client_id)
 
 
+def test_worker_waits_for_its_client_id_and_then_takes_over(caplog):
+    client_id, topic = f"c{uuid.uuid4().hex}", f"topic:///t{uuid.uuid4().hex}"
+    worker, handled = Worker(URL, options=WorkerOptions(client_id=client_id)), threading.Event()
+    worker.trigger(topic, subscription="Billing", adopt="unshared")(lambda: handled.set())
+    thread = threading.Thread(target=worker.run)
+    try:
+        with connect(URL, client_id=client_id) as connection:
+            connection.create_session().create_durable_consumer(topic, "Billing")
+            connection.send(topic, "1")
+            thread.start()
+            wait_until(lambda: "stop the other user of this client id" in caplog.text)
+        assert handled.wait(TIMEOUT)
+    finally:
+        worker.request_stop()
+        thread.join(TIMEOUT)
+
+
 @pytest.mark.parametrize("slow_step", ["_create_connection", "_start"], ids=["before the id is set", "after the id is set"])
 def test_attempt_that_timed_out_does_not_take_the_client_id_from_a_retry(monkeypatch, slow_step):
     client_id, attempts = f"c{uuid.uuid4().hex}", []
