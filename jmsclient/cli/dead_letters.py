@@ -427,7 +427,7 @@ def _report_remainder(queue: Destination, letters: DeadLetterQueue, letter_filte
         echo(f"matching messages remain on {display_name(queue)}; run the command again", err=True)
         return True
     if letters.gaps:
-        advice = "retry or drop the earlier ones first, or raise the broker's maxBrowsePageSize"
+        advice = "raise the broker's maxBrowsePageSize to reach them, and give the trigger an error_destination of its own"
         echo(f"matching messages may remain on {display_name(queue)}; {advice}", err=True)
     return bool(letters.gaps)
 
