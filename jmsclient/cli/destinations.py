@@ -20,7 +20,7 @@ from jmsclient.cli.holders import release, stuck
 from jmsclient.cli.output import UNKNOWN, echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name
-from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import is_missing_queue
 from jmsclient.system.shell import quote_argument
@@ -72,21 +72,11 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
 
     parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stats") as connection:
-        results = _depth_only(connection, parsed) if connection.capabilities.depth_inquiry else _statistics(connection, parsed)
+        results = _statistics(connection, parsed)
     if form == "json":
         print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)
     else:
         print_table(_COLUMNS, [_cells(source, statistics) for source, statistics in results])
-
-
-def _depth_only(connection: Connection, queue: Destination | None) -> list[tuple[Destination, DestinationStatistics]]:
-    if queue is None:
-        raise UnsupportedFeatureError(
-            f"a Java client cannot list the queues; name one: {suggest('destinations stats QUEUE', 'url')}"
-        )
-    core = core_of(connection)
-    statistics = core.transport.queue_depth(core.destination_settings.resolve(queue), None)
-    return [] if statistics is None else [(queue, statistics)]
 
 
 def _statistics(connection: Connection, destination: Destination | None) -> list[tuple[Destination, DestinationStatistics]]:
@@ -96,7 +86,7 @@ def _statistics(connection: Connection, destination: Destination | None) -> list
         echo(f"the store has no data for {display_name(destination)}: it was emptied, or never used", err=True)
         # Create the queue by browsing it, so that it has statistics. It exists until this command ends.
         list(connection.create_session().create_browser(destination.address))
-    return [(destination, connection.administration.statistics(destination))]
+    return [(destination, connection.administration.statistics(core_of(connection).destination_settings.resolve(destination)))]
 
 
 def _all_statistics(administration: Administration) -> list[tuple[Destination, DestinationStatistics]]:

@@ -136,6 +136,8 @@ class DeadLetterQueue:
 
     def _is_listed(self, queue: Destination) -> bool:
         """Return whether the broker's administration reports this queue. If so, `check_queue` finds the route to it alone."""
+        if not self._capabilities.administration:  # a Java client's inquiry could create the queue
+            return False
         try:
             self._connection.administration.statistics(queue)
         except (ConfigurationError, UnsupportedFeatureError):  # a missing queue is a ConfigurationError too

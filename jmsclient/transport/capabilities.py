@@ -82,7 +82,7 @@ class Capabilities:
     read_ahead_inquiry: bool = False
     """The backend implements `Transport.queue_read_ahead`, because it needs a queue's DEFREADA before it opens a receiver."""
     depth_inquiry: bool = False
-    """The backend implements `Transport.queue_depth`, because it has no administration."""
+    """Without `administration`, `Administration.statistics` still gives a queue's depth, and may have to browse for it."""
     hidden_moves: bool = False
     """Whether the broker may move a message to a dead letter queue without recording the move in the message."""
     move_marker: str | None = None

@@ -348,15 +348,14 @@ class Transport(ABC):
         """
         return None
 
-    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
-        """Find a queue's depth without administration. It is called only with `Capabilities.depth_inquiry`.
+    def queue_depth(self, destination: Destination) -> DestinationStatistics | None:
+        """Find a queue's recent depth for the metrics. It is called only with `Capabilities.depth_inquiry`.
 
         Args:
             destination: The queue.
-            deadline: The monotonic time at which to stop waiting. With None, the backend's own timeout applies.
 
         Returns:
-            Recent statistics with `messages_current` or `messages_at_least`, or None if there are none by the deadline.
+            Statistics with `messages_current` or `messages_at_least`, or None if there are none.
 
         Raises:
             JmsClientError: The queue is missing, or the broker does not permit the request.

@@ -8,12 +8,11 @@ from tests.support.brokers.jms_providers import ClassicOpenWire
 
 pytestmark = [pytest.mark.real, pytest.mark.full, pytest.mark.timeout(300)]
 COUNT = """
-from jmsclient.jms.connection import core_of
 for _ in range(30):
     connection.send(QUEUE, os.urandom(1_000_000))
 bytes_read = lambda: int(open("/proc/self/io").read().split()[1])
 before = bytes_read()
-assert core_of(connection).transport.queue_depth(jmsclient.Queue(QUEUE), None).messages_at_least
+assert connection.administration.statistics(QUEUE).messages_at_least
 connection.close()
 print(bytes_read() - before)
 """

@@ -6,9 +6,10 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient import ConfigurationError, InvalidDestinationError, Queue, connect
+from jmsclient import ConfigurationError, InvalidDestinationError, Queue, UnsupportedFeatureError, connect
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.jms.connection import core_of
+from jmsclient.transport.administration import CALLS
 from jmsclient_jvm import depths
 
 QUEUE = Queue("orders")
@@ -24,7 +25,7 @@ def transport():
 @pytest.mark.parametrize(("limit", "value"), [("MAX_MESSAGES", 2), ("MAX_BYTES", 1), ("MAX_SECONDS", 0)])
 def test_count_that_reaches_a_limit_is_a_lower_bound(transport, monkeypatch, limit, value):
     monkeypatch.setattr(depths, limit, value)
-    found = depths.QueueDepths(transport, lambda *_: None, SYSTEM_CLOCK).get(QUEUE, None)
+    found = depths.QueueDepths(transport, lambda *_: None, SYSTEM_CLOCK).get(QUEUE)
     assert found.messages_current is None
     assert 1 <= found.messages_at_least <= 5
 
@@ -33,7 +34,7 @@ def test_count_that_reaches_a_limit_is_a_lower_bound(transport, monkeypatch, lim
 def test_answer_is_cached_and_a_client_without_one_is_not_asked_again(transport, monkeypatch, answer, ttl, depth, calls):
     monkeypatch.setattr(depths, "CACHE_TTL", ttl)
     queues = depths.QueueDepths(transport, inquire := Mock(return_value=answer), SYSTEM_CLOCK)
-    assert [queues.get(QUEUE, None).messages_current for _ in range(2)] == [depth] * 2
+    assert [queues.get(QUEUE).messages_current for _ in range(2)] == [depth] * 2
     assert inquire.call_count == calls
 
 
@@ -43,12 +44,27 @@ def test_missing_right_is_not_retried_but_a_missing_queue_is(transport, monkeypa
     queues = depths.QueueDepths(transport, inquire := Mock(side_effect=error("refused")), SYSTEM_CLOCK)
     for _ in range(2):
         with pytest.raises(error):
-            queues.get(QUEUE, None)
+            queues.get(QUEUE)
     assert inquire.call_count == calls
 
 
 def test_large_count_is_a_lower_bound_if_the_broker_limits_browsers(transport, monkeypatch):
     monkeypatch.setattr(depths, "TRUSTED_BYTES", 1)
     classic = Mock(wraps=transport, capabilities=replace(transport.capabilities, browse_limit=400))
-    found = depths.QueueDepths(classic, lambda *_: None, SYSTEM_CLOCK).get(QUEUE, None)
+    found = depths.QueueDepths(classic, lambda *_: None, SYSTEM_CLOCK).get(QUEUE)
     assert (found.messages_current, found.messages_at_least) == (None, 5)
+
+
+def test_administration_gives_the_current_depth_but_does_not_repeat_a_refused_request(transport):
+    inquire = Mock(side_effect=[7, 4, ConfigurationError("refused")])
+    administration = depths.DepthAdministration(depths.QueueDepths(transport, inquire, SYSTEM_CLOCK))
+    assert [administration.statistics("orders").messages_current for _ in range(2)] == [7, 4]
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match="refused"):
+            administration.statistics("orders")
+
+
+def test_administration_refuses_every_other_call():
+    for call in CALLS - {"statistics"}:
+        with pytest.raises(UnsupportedFeatureError, match="except the statistics of one queue"):
+            getattr(depths.DepthAdministration(Mock()), call)("orders")

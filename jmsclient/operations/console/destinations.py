@@ -15,7 +15,7 @@ from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import partial, reduce
 from typing import TypeVar, cast
 
-from jmsclient.destination import TemporaryQueue, TemporaryTopic
+from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError, JmsClientError, RequestTimeoutError
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.browse import can_hold_messages
@@ -33,8 +33,8 @@ OTHERS_PER_SAMPLE = 4
 """The number of destinations without a trigger to refresh per sample. It is small because the queries compete with the handlers."""
 CACHE_TTL = 5.0
 """Seconds after which the destination list, a destination's row and an unused filter expire."""
-DEPTH_TIMEOUT = 1.5
-"""Seconds that one sample waits for the depths from a Java client. A slower answer appears in a later sample."""
+SAMPLE_TIMEOUT = 1.5
+"""Seconds after which a sample starts no further query. The next sample begins with the remaining destinations."""
 PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
@@ -110,7 +110,6 @@ class DestinationMetrics:
         self._rows: dict[str, Json] = {}
         self._sampled_at: dict[str, float] = {}
         self._changed_at = -math.inf
-        self._depth_deadline: float | None = None
 
     def expire(self) -> None:
         """Make the next sample query all displayed destinations, because an action may have changed them."""
@@ -166,47 +165,45 @@ class DestinationMetrics:
         displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
         actions = {"pause_kinds": _query_or_none(lambda: connection.administration.pause_kinds) or ()}
-        self._depth_deadline = core_of(connection).clock.deadline(DEPTH_TIMEOUT)
-        new_rows = {address: self._query_row(connection, address) | actions for address in self._addresses_due(displayed, now)}
-        self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in displayed}
-        self._rows = {address: new_rows.get(address) or self._rows[address] for address in displayed}
-        return self._rows
+        # Drop the rows that have missed two points of their chart, so that an old value is not shown as current.
+        self._sampled_at = {key: at for key, at in self._sampled_at.items() if key in displayed and now - at < 2 * CHART_STEP}
+        rows = {key: self._rows[key] if key in self._sampled_at else self._row(key, None) | actions for key in displayed}
+        deadline, sampled_at = time.monotonic() + SAMPLE_TIMEOUT, {}
+        for address in self._addresses_due(displayed, now, may_browse=connection.capabilities.depth_inquiry):
+            if time.monotonic() < deadline:
+                rows[address], sampled_at[address] = self._query_row(connection, address) | actions, now
+        self._rows, self._sampled_at = rows, self._sampled_at | sampled_at
+        return rows
 
-    def _addresses_due(self, displayed: set[str], now: float) -> set[str]:
-        """Return the addresses to query now: the triggers' destinations, destinations with an expired row, and the
-        next few others.
+    def _addresses_due(self, displayed: set[str], now: float, *, may_browse: bool) -> list[str]:
+        """Return the addresses to query now, oldest row first: the triggers' destinations, expired rows, and the next few others.
+
+        If a query may have to browse, return only the expired rows, and only while the overview has a viewer.
         """
-        expiry_cutoff = max(now - CACHE_TTL, self._changed_at)
-        others = sorted((self._sampled_at.get(other, -math.inf), other) for other in displayed - self.consumed - self.errors)
-        return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > expiry_cutoff}
+        by_age = sorted(displayed, key=lambda address: (self._sampled_at.get(address, -math.inf), address))
+        due = {key for key in by_age if self._sampled_at.get(key, -math.inf) <= max(now - CACHE_TTL, self._changed_at)}
+        if not may_browse:
+            always = self.consumed | self.errors
+            due |= {*always, *[address for address in by_age if address not in always][:OTHERS_PER_SAMPLE]}
+        elif all(now - used_at >= CACHE_TTL for used_at in self._filters.values()):
+            return []
+        return [address for address in by_age if address in due]
 
     def _query_row(self, connection: Connection, address: str) -> Json:
         """Return a destination's row. A topic counts only the triggers' own subscriptions, not those of other services."""
         names = sorted(name for topic, name in self._subscriptions if topic == address)
-        if connection.capabilities.depth_inquiry and not names:
-            return self._row(address, self._depth(connection, address)) | {"subscriptions": {}}
         if not names:
-            return self._row(address, _query_or_none(partial(_statistics, connection, address))) | {"subscriptions": {}}
+            return self._row(address, _query_or_none(partial(_statistics, connection, self._deployment.destination(address))))
         found = {name: _query_or_none(partial(_subscription_statistics, connection, name)) for name in names}
         backlogs = {name: statistics and statistics.messages_current for name, statistics in found.items()}
         known = [statistics for statistics in found.values() if statistics is not None]
         return self._row(address, reduce(_add, known) if known else None) | {"subscriptions": backlogs}
 
-    def _depth(self, connection: Connection, address: str) -> DestinationStatistics | None:
-        """Return a queue's depth from a Java client. That may need a browser, so ask only while the overview has a viewer."""
-        if not any(time.monotonic() - used_at < CACHE_TTL for used_at in self._filters.values()):
-            return None
-        try:
-            return core_of(connection).transport.queue_depth(self._deployment.destination(address), self._depth_deadline)
-        except InvalidDestinationError:  # an error queue may be created only when it is first used
-            return None if address in self.consumed else _UNUSED
-        except JmsClientError:
-            return None
-
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {
             "key": address,
             "name": short_name(address),
+            "subscriptions": {},
             **{name: getattr(statistics, name, None) for name in _STATISTICS_FIELDS},
         }
         row["exists"] = statistics is not _UNUSED
@@ -217,9 +214,9 @@ class DestinationMetrics:
         return row | {"pending_by_kind": kinds} | self._charts[address].add(statistics, time.monotonic())
 
 
-def _statistics(connection: Connection, address: str) -> DestinationStatistics:
+def _statistics(connection: Connection, destination: Destination) -> DestinationStatistics:
     try:
-        return connection.administration.statistics(address)
+        return connection.administration.statistics(destination)
     except InvalidDestinationError:  # the destination has never been used, so it is empty
         return _UNUSED
 

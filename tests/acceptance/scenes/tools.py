@@ -18,6 +18,7 @@ def depth_is_reported_without_consuming(stage):
         return json.loads(stage.cli("destinations", "stats", stage.source, "--format=json").splitlines()[-1])["messages_current"]
 
     wait_until(lambda: depth() == 12, message=lambda: f"Expected a depth of 12, got {depth()}")
+    expect("depth in Python", stage.connection.administration.statistics(stage.source).messages_current, 12)
     received = [(message.text, message.redelivered) for message in stage.receive(stage.source, 12)]
     expect("messages", received, [(number, False) for number in numbers(12)])
 

@@ -5,8 +5,7 @@ from types import SimpleNamespace
 import jpype
 import pytest
 
-from jmsclient import JmsClientError, Message, MessageFormatError, Queue, Worker, events
-from jmsclient.jms.connection import core_of
+from jmsclient import JmsClientError, Message, MessageFormatError, Worker, events
 from jmsclient_jvm.profiles import ibm_mq_inquiry
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
 from tests.jvm.ibm_mq.fixtures import URL, put
@@ -174,7 +173,7 @@ def test_depth_is_curdepth_or_else_counted(request, monkeypatch, reported, depth
     monkeypatch.setattr(IbmMqProfile, "connected", lambda self, _: setattr(self, "_is_direct", True))
     connection = request.getfixturevalue("connection")
     connection.send("ORDERS", "tea")
-    assert core_of(connection).transport.queue_depth(Queue("ORDERS"), None).messages_current == depth
+    assert connection.administration.statistics("ORDERS").messages_current == depth
 
 
 def test_queue_of_another_manager_does_not_get_the_local_depth(connection, monkeypatch):

@@ -12,6 +12,7 @@ import jmsclient
 from jmsclient.cli.main import main
 from jmsclient.operations.console.service import create_service
 from jmsclient_jvm.depths import QueueDepths
+from tests.support.waiting import wait_until
 
 URL = os.environ["JVM_URL"]
 
@@ -67,13 +68,14 @@ def test_commands_see_a_long_queue_or_say_that_they_do_not(session, queue, cli):
     if is_partial:
         assert "fit into its memory" in cli("browse", queue, "--count=1")[2]
         assert "at least" in cli("destinations", "stats", queue)[1]
-        assert cli("dead-letters", "retry", "--reason=none", "--queue", queue)[0] == 1
+        code, _, advice = cli("dead-letters", "retry", "--reason=none", "--queue", queue)
+        assert (code, "error_destination" in advice) == (1, True)
         assert [cli("dead-letters", "drop", "--all", "--yes", "--queue", queue)[0] for _ in range(2)] == [1, 0]
 
 
 def test_console_finds_a_waiting_message_and_counts_only_for_a_viewer(session, queue, monkeypatch):
     asked = []
-    monkeypatch.setattr(QueueDepths, "get", lambda _, destination, _deadline: asked.append(destination.name))
+    monkeypatch.setattr(QueueDepths, "get", lambda _, destination, **__: asked.append(destination.name))
     worker = jmsclient.Worker(URL, history="memory:")
     worker.trigger(queue, selector="n = 1")(lambda: None)
     message_id = session.create_producer(queue).send("tea")
@@ -81,4 +83,5 @@ def test_console_finds_a_waiting_message_and_counts_only_for_a_viewer(session, q
         console._overview.sample()
         console._overview._broker.refresh()[0].future.result(20)
         assert asked == []
+        wait_until(lambda: console._overview.now("", ()) and queue in asked)
         assert [row["id"] for row in console.messages.find(message_id, 0)["items"]] == [message_id]
