@@ -76,12 +76,11 @@ class Buffer:
         "_counts_unsettled",
         "_recent_size",
         "_refill_percent",
-        "_refill_threshold",
         "_refill_threshold_bytes",
-        "_window_bytes",
         "checked_out",
         "delivered",
         "discarded",
+        "exempt",
         "expired",
         "fetched",
         "granted",
@@ -90,11 +89,13 @@ class Buffer:
         "purged",
         "queue",
         "refill_mark",
+        "refill_threshold",
         "refused",
         "released",
         "requests_sent",
         "taken",
         "window",
+        "window_bytes",
     )
 
     def __init__(self, *, window: int, window_bytes: int, refill: int | Literal["empty"], counts_unsettled: bool) -> None:
@@ -104,6 +105,8 @@ class Buffer:
         """The number of requested messages that have not arrived yet."""
         self.checked_out: dict[int, Arrival] = {}
         """The messages that `take` has returned and that are not settled yet, keyed by `id()`."""
+        self.exempt = 0
+        """The number of messages in `checked_out` that do not count against the window."""
         self.may_overflow = False
         """Whether the buffered and requested messages could exceed the byte window.
 
@@ -116,7 +119,7 @@ class Buffer:
         # One pair per batch: the value of `fetched` after the batch was added, and the batch's arrival time.
         self._batch_times: deque[tuple[int, float]] = deque()
         self._refill_percent = refill_percent
-        self._window_bytes = window_bytes
+        self.window_bytes = window_bytes
         self._refill_threshold_bytes = window_bytes * refill_percent // 100
         self._recent_size = 0
         self._counts_unsettled = counts_unsettled
@@ -131,7 +134,7 @@ class Buffer:
     def resize(self, window: int) -> None:
         """Change the window for later requests. Messages that are already requested still arrive."""
         self.window = window
-        self._refill_threshold = min(window - 1, window * self._refill_percent // 100)
+        self.refill_threshold = min(window - 1, window * self._refill_percent // 100)
         self._update_refill_mark()
 
     # -- demand -----------------------------------------------------------------------------------------------------
@@ -143,17 +146,17 @@ class Buffer:
         (RA-10). It never exceeds the free part of the window (IF-17).
         """
         prefetched = self.granted + len(self.queue)
-        used = prefetched + (len(self.checked_out) if self._counts_unsettled else 0)
-        count = max(0, min(self.window - used, self.max_prefetched - prefetched)) if used <= self._refill_threshold else 0
+        used = prefetched + (len(self.checked_out) - self.exempt if self._counts_unsettled else 0)
+        count = max(0, min(self.window - used, self.max_prefetched - prefetched)) if used <= self.refill_threshold else 0
         size = self._recent_size or ASSUMED_MESSAGE_SIZE
         refill_mark_for_bytes = None
-        if count > 0 and size * self.window > self._window_bytes:
+        if count > 0 and size * self.window > self.window_bytes:
             buffered = self.queue.copy()
             used_bytes = sum(map(_size, buffered)) + self.granted * size
             if used_bytes > self._refill_threshold_bytes and used > 0:
                 count = 0
             else:
-                count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
+                count = max(min(count, (self.window_bytes - used_bytes) // size), 0 if used else 1)
             # The byte window is full. Lower `refill_mark`, so that callers do not repeat the slow sum of the sizes until enough
             # messages have been consumed.
             if not count:
@@ -184,7 +187,7 @@ class Buffer:
 
         The factor of two prevents small variations in size from causing a withdrawal.
         """
-        return self.granted * self._recent_size > 2 * self._window_bytes
+        return self.granted * self._recent_size > 2 * self.window_bytes
 
     def remove_surplus(self, count: int) -> list[Arrival]:
         """Remove and return the messages that exceed the byte window, considering only the last `count` messages (RA-9).
@@ -193,7 +196,7 @@ class Buffer:
         fits.
         """
         buffered = self.queue.copy()  # the receiving thread may pop from the head meanwhile
-        remaining_bytes, fitting_count = self._window_bytes, 0
+        remaining_bytes, fitting_count = self.window_bytes, 0
         for arrival in buffered:
             remaining_bytes -= arrival.size
             if remaining_bytes < 0 and fitting_count:
@@ -228,7 +231,9 @@ class Buffer:
         self._update_refill_mark()
 
     def _update_refill_mark(self) -> None:
-        self.refill_mark = self._refill_threshold - self.granted - (len(self.checked_out) if self._counts_unsettled else 0)
+        self.refill_mark = (
+            self.refill_threshold - self.granted - (len(self.checked_out) - self.exempt if self._counts_unsettled else 0)
+        )
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
@@ -247,7 +252,7 @@ class Buffer:
             self.fetched += count
             self.granted -= requested
             self.refill_mark += requested
-        self.may_overflow = (self.granted + len(self.queue)) * largest > self._window_bytes
+        self.may_overflow = (self.granted + len(self.queue)) * largest > self.window_bytes
         batch_times, removed = self._batch_times, self.fetched - len(self.queue)
         while batch_times and batch_times[0][0] <= removed:
             batch_times.popleft()

@@ -35,6 +35,11 @@ def _ignore(*_: object) -> None:
     """Do nothing. This is the default for optional callbacks."""
 
 
+def is_non_persistent(arrival: Arrival) -> bool:
+    """Return whether the message was sent as non-persistent. A backend may mark it as persistent to have it kept."""
+    return not (arrival.persistent and arrival.content.header("persistent"))
+
+
 class Intake:
     """The sink of one receiver. It buffers the arriving messages and controls the demand for more.
 
@@ -364,10 +369,10 @@ class Intake:
         if may_overflow:
             self._enforce_byte_window(batch[0].receiver, surplus)
         if self.take_on_arrival:
-            taken = [arrival for arrival in batch if not (arrival.persistent or arrival.settled)]
-            if taken:
-                taken[0].receiver.settle(taken, ACCEPT)  # all messages of a batch have the same receiver
-                self.buffer.taken += len(taken)
+            taken = [arrival for arrival in batch if not arrival.persistent]
+            if unsettled := [arrival for arrival in taken if not arrival.settled]:
+                unsettled[0].receiver.settle(unsettled, ACCEPT)  # all messages of a batch have the same receiver
+            self.buffer.taken += len(taken)
         if wake or self.wake_on_every_batch:
             self._on_arrival()
 
@@ -560,6 +565,15 @@ class Intake:
         with self._lock:
             discarded, interrupted = self.buffer.discard_taken(sent_settled=self._sent_settled)
         report_interrupted(interrupted)
+        self.losses.report("unread", discarded)
+        return len(discarded)
+
+    def discard_non_persistent(self) -> int:
+        """Discard and report the buffered non-persistent messages, taken or kept (RA-16), and return their number."""
+        with self._lock:
+            discarded = self.buffer.remove(is_non_persistent)
+            self.buffer.discarded += len(discarded)
+        settle_all([arrival for arrival in discarded if not arrival.settled], ACCEPT)
         self.losses.report("unread", discarded)
         return len(discarded)
 

@@ -173,6 +173,8 @@ class Lane:
             idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
+            paces_read_ahead=plan.paces_read_ahead,
+            exempt_retries=plan.exempt_retries,
         )
         if watchdog is not None and plan.pool_role == "spare":  # one watchdog would wait for each busy session in turn
             watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock, stops_at_remove=True)

@@ -296,13 +296,14 @@ class WorkerRun:
         assert options is not None
         history = self._open_history(url_text(definition.settings["history"]), options.operation_timeout)
         middleware = checked_middleware([*self._middleware, *definition.settings.get("middleware", ())])
+        sources = self._config.definitions[name].destinations
         return Declaration(
             **definition.with_settings(history=history, middleware=middleware).arguments(),
             destination_settings=destinations,
-            buffers={
-                destinations.resolve(destination): destinations.options(destination)
-                for destination in self._config.definitions[name].destinations
-            },
+            buffers={destinations.resolve(source): destinations.options(source) for source in sources},
+            fixed_read_ahead=frozenset(
+                destinations.resolve(source) for source in sources if "read_ahead_messages" in destinations.lookup(source)
+            ),
             service=self._name if history is None or history.namespace == "default" else history.namespace,
             is_spare=name in self._config.spare_triggers,
         )

@@ -166,6 +166,7 @@ def book(body: str) -> None:
 @pytest.mark.slow
 def test_first_signal_reports_read_ahead_messages_and_second_discards_them(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", READ_AHEAD_APP)
+    jmsclient.write("jmsclient.toml", "[destinations.orders]\nread_ahead_messages = 1000")
     running = jmsclient.start("run", "app:worker")
     running.wait_for("runs orders")
     sent = jmsclient("send", "orders", "tea", "--count", "4", "--non-persistent", "--url", STORE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,6 +25,13 @@ def backend() -> Iterator[ScriptedBackend]:
     with ScriptedBackend() as scripted:
         yield scripted
         assert scripted.violations == []
+
+
+@pytest.fixture
+def fixed_read_ahead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let read ahead fill its buffer, however slow the handler is."""
+    (file := tmp_path / "jmsclient.toml").write_text('[destinations."*"]\nread_ahead_messages = 1000')
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
 
 
 @pytest.fixture

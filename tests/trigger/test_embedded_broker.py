@@ -72,6 +72,7 @@ def test_copy_of_running_message_waits_at_broker_then_counts_as_duplicate() -> N
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
+@pytest.mark.usefixtures("fixed_read_ahead")
 def test_close_policy_decides_whether_a_stop_runs_or_discards_taken_messages(
     policy: str, ran_all: bool, call_when: CallWhen
 ) -> None:

@@ -18,7 +18,7 @@ from jmsclient.message.envelope import decode
 from jmsclient.trigger.lane_pool import LanePool
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = pytest.mark.rule("RA-16")
+pytestmark = [pytest.mark.rule("RA-16"), pytest.mark.usefixtures("fixed_read_ahead")]
 PRICES = list("123456")
 
 

@@ -23,6 +23,7 @@ _LEVEL_NAMES = {"wrong": "error", "look": "warning"}
 _HEALTH_TITLES = {
     "history": "is waiting for its history",
     "send": "cannot send",
+    "retry": "is waiting for retries",
     "outbox": "cannot read its outbox",
     "relay": "cannot send its outbox messages",
     "unsubscribed": "has lost a consumer",

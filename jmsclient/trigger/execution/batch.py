@@ -29,13 +29,15 @@ SendRequests = list[tuple[str, PendingMessage]]
 class WorkBatch:
     """The messages of one batch handler call, which share one `CallRecord`."""
 
-    __slots__ = ("call", "items", "unreadable")
+    __slots__ = ("call", "items", "unreadable", "withheld")
 
     def __init__(self, items: list[WorkItem], call: CallRecord) -> None:
         self.items = items
         self.call = call
         self.unreadable: Mapping[str, BaseException] = {}
         """The errors of the messages that the handler did not get, by token."""
+        self.withheld: Sequence[WorkItem] = ()
+        """The messages that a stop has removed from `items`."""
         for item in items:
             item.call = call
 

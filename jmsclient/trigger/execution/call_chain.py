@@ -1,5 +1,5 @@
-"""Wraps handler calls in middleware (innermost), a Sentry scope, the log context, a copy of the context variables and the
-timeout (outermost).
+"""Wraps handler calls in middleware (innermost), a Sentry scope, the log context, a copy of the context variables, the
+timeout and the `DiscardGate` (outermost).
 
 Unused layers are omitted. An async call gets its copy of the variables from its task.
 """
@@ -14,8 +14,10 @@ from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_context import LogContext, TracingMiddleware
+from jmsclient.trigger.execution.discard_gate import DiscardGate
 from jmsclient.trigger.execution.middleware_chain import MiddlewareChain
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
+from jmsclient.trigger.state.context import StopFlags
 from jmsclient.trigger.state.sentry import ContextKeeper, SentryScope, active_sentry
 
 Execute = Callable[[Job], None]
@@ -40,11 +42,13 @@ class CallChain:
         *,
         peer: Callable[[], Peer],
         timeout: HandlerTimeout | None,
+        stop_flags: StopFlags | None,
     ) -> None:
         self._declaration = declaration
         self._innermost = execute, execute_async
         self._peer = peer
         self._timeout = timeout
+        self._stop_flags = stop_flags
         self.rebuild()
 
     def rebuild(self) -> None:
@@ -67,4 +71,7 @@ class CallChain:
         execute = self._declaration.context.isolate(execute)
         if self._timeout is not None:
             execute, execute_async = partial(self._timeout.execute, execute), partial(self._timeout.execute_async, execute_async)
+        if self._stop_flags is not None:
+            gate = DiscardGate(self._stop_flags, execute, execute_async)
+            execute, execute_async = gate.execute, gate.execute_async
         self.execute, self.execute_async = execute, execute_async

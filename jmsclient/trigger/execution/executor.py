@@ -55,6 +55,7 @@ from jmsclient.trigger.state.call_record import (
     CallRecord,
     SharedCallRecord,
 )
+from jmsclient.trigger.state.context import StopFlags
 from jmsclient.trigger.state.sentry import active_sentry
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
@@ -83,8 +84,12 @@ class HandlerExecutor:
         may_be_inline: bool = False,
         timeout: HandlerTimeout | None = None,
         reply_rule: ReplyRule = "jms",
+        stop_flags: StopFlags | None = None,
     ) -> None:
-        """Create the executor. `may_be_inline` allows handlers to run on the thread that calls `start`."""
+        """Create the executor. `may_be_inline` allows handlers to run on the thread that calls `start`.
+
+        Pass `stop_flags` only if a stop discards the lane's non-persistent messages.
+        """
         self._transaction = transaction
         self.finished: deque[Job] = deque()
         self.busy = 0
@@ -113,7 +118,7 @@ class HandlerExecutor:
         )
         execute = self._execute if self._function is None else self._execute_with_message
         execute_async = self._execute_async if self._function is None else self._await_with_message
-        self._chain = chain = CallChain(declaration, execute, execute_async, peer=peer, timeout=timeout)
+        self._chain = chain = CallChain(declaration, execute, execute_async, peer=peer, timeout=timeout, stop_flags=stop_flags)
         is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
         self._threads = HandlerThreads(
             name, concurrency if uses_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive

@@ -95,6 +95,8 @@ class AdmissionControl:
             self._crash_guard.update()
         if (throttle := self.throttle) is not None:
             throttle.wake_at = None
+        if self._stop_flags.discarding:
+            self._shutdown.discard_waiting()
         if self.is_paused():
             return
         free_slots = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
@@ -141,7 +143,7 @@ class AdmissionControl:
             self._batch_order.restrict(self._ready)
         if self._crash_guard is not None:
             self._crash_guard.update()
-        self._flow_control.fit_window(self._ready)
+        self._flow_control.fit_window(self._ready, holds_one=self._crash_guard is not None and self._crash_guard.is_restricted)
 
     def after_settlements(self) -> None:
         """Give up the messages and permits that the lane will not use, and resume fetching between transactions."""

@@ -37,7 +37,7 @@ class CrashGuard:
         self._suspects = suspects
         self._claiming = claiming
         self._window = intake.buffer.window
-        self._is_restricted = True
+        self.is_restricted = True
         intake.resize(1)
 
     def update(self) -> None:
@@ -46,17 +46,17 @@ class CrashGuard:
         Call this before a loop iteration takes messages, so that its first batch can fill, and again between its claims and its
         settlements.
         """
-        if not (self._is_restricted or self._suspects):
+        if not (self.is_restricted or self._suspects):
             return
         buffer = self._intake.buffer
         self._suspects[:] = {id(each): each for each in self._suspects if id(each) in buffer.checked_out}.values()
         if self._suspects:
-            if not self._is_restricted:
-                self._is_restricted = True
+            if not self.is_restricted:
+                self.is_restricted = True
                 self._intake.resize(1)
-        elif self._is_restricted and (
+        elif self.is_restricted and (
             (buffer.checked_out and not self._claiming)
             or any(arrival.delivery_count < SUSPECT_DELIVERY_COUNT for arrival in buffer.queue.copy())
         ):
-            self._is_restricted = False
+            self.is_restricted = False
             self._intake.resize(self._window)

@@ -9,8 +9,10 @@ Requires the pipeline lock. Rules: RA-13, RA-15, RA-9.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import islice
 
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
@@ -19,7 +21,10 @@ from jmsclient.prefetch.overdue import OverdueReleaser
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
+from jmsclient.trigger.pipeline.retry_allowance import RetryAllowance
 from jmsclient.trigger.pipeline.session_window import SessionWindow
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
@@ -28,6 +33,9 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 PACING_PERIOD = 1.0
 """The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
+MAX_BLOCKED_WORK = 5.0
+"""The seconds of work that paced read ahead may buffer in search of a free `order_by` key, if all of it has to run in sequence."""
+ASSUMED_CALL_DURATION = 0.25
 DRAIN_RETRY_DELAY = 1.0
 """Seconds before a drain that timed out is repeated."""
 
@@ -35,8 +43,8 @@ DRAIN_RETRY_DELAY = 1.0
 class PrefetchPacer:
     """Adapts the number of prefetched messages to the handlers' throughput.
 
-    With an explicit `prefetch` or with `read_ahead`, the whole window is requested at once, unless there is a rate limit.
-    `receives_ahead` is whether a `SessionWindow` may exceed the handlers' capacity, which is always paced.
+    With an explicit `prefetch` or with `read_ahead`, the whole window is requested at once, unless there is a rate limit or
+    `is_required` is set. That is the case if a `SessionWindow` may exceed the handlers' capacity, or a stop has to run the buffer.
     """
 
     def __init__(
@@ -46,12 +54,14 @@ class PrefetchPacer:
         *,
         read_ahead: bool,
         rate_limiter: RateLimiter | None = None,
-        receives_ahead: bool = False,
+        is_required: bool = False,
     ) -> None:
         self._buffer = buffer
         self._min_prefetch = declaration.batch
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
-        self.is_active = rate_limiter is not None or receives_ahead or (declaration.prefetch is None and not read_ahead)
+        self.is_active = rate_limiter is not None or is_required or (declaration.prefetch is None and not read_ahead)
+        self._may_rest = read_ahead and rate_limiter is None
+        self._rests_until = 0.0  # once the limit has reached a window that never changes, it stays there for the period
         self._period_start = 0.0
         self._admitted_at_start = 0  # messages that left the buffer before the current period
         self._admitted_last_period = 0
@@ -60,6 +70,8 @@ class PrefetchPacer:
 
     def update(self, now: float, free_slots: int) -> None:
         """Update the prefetch limit just before the handlers take up to `free_slots` messages from the buffer."""
+        if now < self._rests_until:
+            return
         buffer = self._buffer
         waiting = len(buffer.queue)
         admitted = buffer.fetched - waiting
@@ -68,6 +80,8 @@ class PrefetchPacer:
             self._admitted_last_period = admitted - self._admitted_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._admitted_at_start = now, admitted
         limit = max(self._min_prefetch, self._admitted_last_period, admitted - self._admitted_at_start)
+        if self._may_rest and limit >= buffer.window:
+            self._rests_until = self._period_start + PACING_PERIOD
         buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(
             0, free_slots - waiting
         )
@@ -77,8 +91,8 @@ class FlowControl:
     """Requests messages from the broker and releases those buffered for too long.
 
     `idle_timeout` is the number of seconds after which messages that no handler has taken are released, or 0 for never. It does not
-    apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt. `waiting` returns
-    the messages that wait for a retry, a lease or their release.
+    apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt. `durations` holds
+    the seconds that recent calls took if the lane paces its read ahead, and is None otherwise.
     """
 
     def __init__(
@@ -89,7 +103,10 @@ class FlowControl:
         session_window: SessionWindow | None,
         *,
         history_status: HistoryStatus,
-        waiting: Callable[[], list[Arrival]],
+        deferred: DeferredMessages,
+        policy_runner: PolicyRunner,
+        retry_allowance: RetryAllowance | None,
+        durations: deque[float] | None,
     ) -> None:
         declaration = context.declaration
         name = declaration.name
@@ -107,10 +124,13 @@ class FlowControl:
             intake.buffer,
             read_ahead=intake.take_on_arrival,
             rate_limiter=context.rate_limiter,
-            receives_ahead=session_window is not None and session_window.plan.may_receive_ahead,
+            is_required=durations is not None or (session_window is not None and session_window.plan.may_receive_ahead),
         )
         self._history_status = history_status
-        self._waiting = waiting
+        self._deferred = deferred
+        self._policy_runner = policy_runner
+        self.retry_allowance = retry_allowance
+        self._durations = durations
         self._session_window = session_window
         if session_window is not None:
             intake.resize(session_window.plan.minimum)
@@ -132,17 +152,28 @@ class FlowControl:
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
             self.drain()
 
-    def fit_window(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
-        """Resize a `SessionWindow`, given the calls that are about to start."""
-        if (window := self._session_window) is None:
-            return
+    def fit_window(self, ready: Iterable[WorkItem | ResolverCall], *, holds_one: bool) -> None:
+        """Adapt the window to the waiting messages, and to the calls that are about to start. See `CrashGuard` for `holds_one`."""
+        allowance, buffer = self.retry_allowance, self._intake.buffer
+        waiting = [] if allowance is None or holds_one else allowance.waiting()
+        was_exempt = buffer.exempt
+        buffer.exempt = allowance.exempt_count(waiting) if allowance is not None and waiting else 0
+        if self._session_window is not None:
+            self._fit_sessions(self._session_window, ready)
+        if buffer.exempt != was_exempt:
+            self._intake.resize(buffer.window)
+        if allowance is not None and (waiting or allowance.standstill):
+            allowance.check_standstill(waiting)
+
+    def _fit_sessions(self, window: SessionWindow, ready: Iterable[WorkItem | ResolverCall]) -> None:
         window.observe(ready)
         buffer = self._intake.buffer
         if self._pacer.is_active and not self._rate_limited and self._intake.keeps_groups:
             self._pacer.is_active, buffer.max_prefetched = False, window.plan.limit  # a consumer without demand loses its groups
             self._intake.top_up()
         received_ahead = window.receives_ahead
-        size = window.fit(self._history_status, sum(id(arrival) in buffer.checked_out for arrival in self._waiting()))
+        waiting = self._deferred.arrivals + self._policy_runner.waiting_arrivals
+        size = window.fit(self._history_status, sum(id(arrival) in buffer.checked_out for arrival in waiting) - buffer.exempt)
         if size != buffer.window:
             self._intake.resize(size)
         if received_ahead and not window.receives_ahead and buffer.granted:
@@ -208,7 +239,13 @@ class FlowControl:
         idle.
         """
         buffer = self._intake.buffer
-        buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free_slots)
+        wanted = len(buffer.queue) + free_slots
+        if self._durations is not None:
+            recent = list(islice(reversed(self._durations), 20)) or [ASSUMED_CALL_DURATION]
+            seconds = sum(recent) / len(recent)
+            if wanted * seconds > MAX_BLOCKED_WORK:
+                wanted = int(MAX_BLOCKED_WORK / seconds)
+        buffer.max_prefetched = max(buffer.max_prefetched, wanted)
         self._intake.top_up()
 
     def set_hold_deadlines(self, arrivals: list[Arrival]) -> list[Arrival]:

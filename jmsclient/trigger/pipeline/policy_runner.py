@@ -7,7 +7,7 @@ Requires the pipeline lock. Rules: IF-12, TR-45, TR-55, TR-57, TR-67.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 from random import random
 from typing import Any
@@ -139,10 +139,10 @@ class PolicyRunner:
         """The messages whose policies wait for a time, such as that of a retry."""
         return [item.arrival for item in self._waits]
 
-    def interrupt(self) -> None:
-        """End the interruptible waits, because the trigger is stopping."""
+    def interrupt(self, only: Container[WorkItem] | None = None) -> None:
+        """End the interruptible waits of all messages, or of those in `only`, because the trigger is stopping."""
         for item, (_, wait) in list(self._waits.items()):
-            if wait.interruptible:
+            if wait.interruptible and (only is None or item in only):
                 del self._waits[item]
                 self._resume(item, False)
 

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from jmsclient.trigger.execution.batch import HandlerJob, Job, WorkBatch
+from jmsclient.trigger.execution.discard_gate import WithheldError
 from jmsclient.trigger.execution.executor import HandlerExecutor
 from jmsclient.trigger.execution.stop_signals import is_from_stopped_subprocess
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
@@ -62,7 +63,7 @@ class CallResults:
         other_jobs: list[Job] = []
         jobs = self._executor.collect(None if self._stop_flags.stopping else self._executor.group_limit(iteration_seconds))
         if self._has_batches:
-            jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
+            jobs = [part for job in jobs for part in ((*job.withheld, *job.split()) if isinstance(job, WorkBatch) else (job,))]
         for job in jobs:
             if type(job) is WorkItem and (call := job.call).state is RETURNED and not call.outgoing:  # the fast path
                 call.state = SUCCEEDED
@@ -123,6 +124,8 @@ class CallResults:
         item.failed_among_successes = among_successes
         if call.state is CANCELLED:
             self._shutdown.release_cancelled(item)
+        elif isinstance(call.error, WithheldError):
+            self._policy_runner.begin(item, self._failure_policy.discard(item))
         elif call.state is FAILED and call.failed_in is CallPhase.HANDLER and is_from_stopped_subprocess(call.error):
             self._policy_runner.begin(item, self._shutdown.subprocess_stopped(item, call.error))
         else:

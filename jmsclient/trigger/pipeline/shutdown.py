@@ -145,6 +145,7 @@ class Shutdown:
         `default_grace` means that the grace period is extended while taken messages have to run. With `detach`, running
         handlers continue after the grace period.
         """
+        self._stop_flags.discarding = self._context.discards_at_stop
         self._detaches = detach
         if not self.requested:
             self._requested_at = self._clock.monotonic()
@@ -179,6 +180,8 @@ class Shutdown:
 
         Withdraw the demand, and release kept messages without counting a delivery. Under DELIVER_ALL, taken messages still run.
         """
+        if self._stop_flags.discarding:
+            self.discard_waiting()
         if self._stores_taken and self._stop_flags.stopping and not self.grace_is_over:  # storing needs no free handler
             self._claim_batcher.submit(self.filter_taken(self._intake.take(self._intake.buffered)))
         if not self.requested or self._stop_flags.stopping:
@@ -195,8 +198,11 @@ class Shutdown:
             self._wind_down.end(deadline)
         self._stop_flags.stopping = True
         self._stop_flags.skips_retries = RETRY_FAILURE in self._suspension
+        self._demand.drain()
+        if self._stop_flags.discarding:
+            self.discard_waiting()
         self._policy_runner.interrupt()
-        self._released += len(self._deferred) + self._demand.drain_and_release()
+        self._released += len(self._deferred) + self._intake.release_buffered()
         self._settlements.release_unstarted(self._deferred.take_all())
         if not self._delivers_all:
             self._discarded += self._intake.discard_taken()
@@ -204,6 +210,11 @@ class Shutdown:
             self._stores_taken |= self._stop_flags.skips_retries
         elif taken_count := self._intake.buffered_taken:
             self._warn_of_taken_messages(taken_count)
+
+    def discard_waiting(self) -> None:
+        """Discard the non-persistent messages that are buffered or wait for a retry, under DELIVER_CURRENT (RA-16)."""
+        self._policy_runner.interrupt(set(filter(self._stop_flags.discards, self._in_flight.awaiting_retry.values())))
+        self._discarded += self._intake.discard_non_persistent()
 
     def store_unstarted(self, ready: list[WorkItem | ResolverCall]) -> None:
         """Store the taken messages in `ready` instead of running them, if a disabled trigger is failing or out of time (RA-16)."""

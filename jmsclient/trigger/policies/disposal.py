@@ -432,9 +432,10 @@ class Disposal:
         A taken message returns to the buffer instead. During a stop, it is parked or dead-lettered.
         """
         if self.is_only_copy(item):
-            if not self._stop_flags.stopping:
+            flags = self._stop_flags
+            if not (flags.stopping or flags.discarding):
                 yield from self.release(item, State.RETRYING)
-            if not self._stop_flags.stopping:  # a stop may have begun during the write
+            if not (flags.stopping or flags.discarding):  # a stop may have begun during the write
                 return FinalAction.PUT_BACK
             if error is not None:
                 self._counters.failed += 1

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from jmsclient.clock import Clock
-from jmsclient.prefetch.intake import Intake
+from jmsclient.destination import ReadAheadClosePolicy
+from jmsclient.prefetch.intake import Intake, is_non_persistent
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.demand import Demand
@@ -14,11 +15,12 @@ from jmsclient.trigger.state.message_log import MessageLog
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
+from jmsclient.trigger.state.work_item import WorkItem
 
 
 @dataclass(slots=True)
 class StopFlags:
-    """How far a lane's stop has come. Only `Shutdown` sets `stopping` and `detached`."""
+    """How far a lane's stop has come. Only `Shutdown` sets `stopping`, `detached` and `discarding`."""
 
     stopping: bool = False
     """Whether the trigger is stopping, and so starts no new messages."""
@@ -26,6 +28,12 @@ class StopFlags:
     """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
     skips_retries: bool = False
     """Whether failures have suspended the stopping trigger, or would have. Taken messages then get one attempt each."""
+    discarding: bool = False
+    """Whether a lane that reads ahead under DELIVER_CURRENT was asked to stop. The thread that asks sets this at once."""
+
+    def discards(self, item: WorkItem) -> bool:
+        """Return whether no further call may start for the message (RA-16)."""
+        return self.discarding and item.parked is None and is_non_persistent(item.arrival)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +51,12 @@ class TriggerContext:
     demand: Demand
     log: MessageLog
     stop_flags: StopFlags
+
+    @property
+    def discards_at_stop(self) -> bool:
+        """Whether the lane reads ahead under DELIVER_CURRENT."""
+        policy = self.declaration.destination.read_ahead_close_policy
+        return self.intake.take_on_arrival and policy is ReadAheadClosePolicy.DELIVER_CURRENT
 
     @classmethod
     def create(

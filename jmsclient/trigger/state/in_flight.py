@@ -107,6 +107,8 @@ class InFlight:
         self.unseen = unseen
         self.failures = FailureTracker()
         self.running: dict[int, WorkItem] = {}
+        self.awaiting_retry: dict[int, WorkItem] = {}
+        """The running messages that wait for the delay of a retry to end."""
         self.finished = 0
         """The number of messages whose handlers have ended and will not be retried in place."""
         self.duplicate_waiters = duplicate_waiters

@@ -264,8 +264,8 @@ PLANTED = {
     ),
     "committed-is-called-discarded": PlantedFault(
         "trigger.pipeline.shutdown:Shutdown._taken_in_flight",
-        "self._declaration.transacted",
-        "False",
+        "self._disposal.is_only_copy(item)",
+        "item.is_taken and item.parked is None",
         "no_false_loss_events",
         {"transacted": True, "listening": True, "faults": [restart], "points": ["send", "commit"]},
     ),

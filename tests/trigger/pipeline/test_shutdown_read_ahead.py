@@ -16,6 +16,7 @@ from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.usefixtures("fixed_read_ahead")
 Q = "queue:///orders"
 READ_AHEAD_QUEUE = f"{Q}?readAheadAllowed=YES"
 TEXTS = ["1", "2", "3", "4", "5"]

@@ -180,6 +180,7 @@ def test_monitor_without_suspend_policy_is_rejected(backend: ScriptedBackend) ->
 
 
 @pytest.mark.rule("RA-16")
+@pytest.mark.usefixtures("fixed_read_ahead")
 def test_stopping_a_suspended_trigger_runs_its_taken_messages() -> None:
     """Taken messages are already acknowledged, so with DELIVER_ALL they must run or they are lost."""
     ran: list[str] = []

@@ -1,0 +1,114 @@
+"""One failing dependency neither stalls a trigger unnoticed nor gets its whole queue parked (TR-57)."""
+
+import asyncio
+import threading
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import Retry, TransientError, Worker, connect
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-57")
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Return a function that queues the bodies, starts a trigger with a durable history, and returns it."""
+    url, workers = f"embedded:{uuid4().hex}", []
+
+    def start(handler, bodies, *, history=f"sqlite:{tmp_path}/history.db", **settings):
+        connection.create_session().create_producer("orders").send_many(bodies)
+        workers.append(worker := Worker(url, history=history))
+        worker.trigger("orders", name="t", **settings)(handler)
+        worker.start()
+        return worker.triggers["t"]
+
+    with connect(url) as connection:
+        yield start
+        for worker in workers:
+            worker.stop()
+
+
+def notify(customer: str):
+    if customer.startswith("down"):
+        raise TransientError
+
+
+def waiting(trigger):
+    return sum(len(pipeline._parts.in_flight.awaiting_retry) for pipeline in trigger.pipelines)
+
+
+LATER = Retry(5, first=600, ceiling=600)
+
+
+@pytest.mark.parametrize("settings", [{"concurrency": 4}, {"ordered": False}, {"concurrency": 2, "transacted": True}])
+def test_messages_pass_those_that_wait_for_a_retry(start, settings):
+    trigger = start(notify, ["down"] * 25 + ["up"] * 30, retry=LATER, **settings)
+    wait_until(lambda: trigger.counters["completed"] == 30 and waiting(trigger) == 25)
+    assert trigger.standstills["retry"] is None
+
+
+def test_standstill_begins_at_the_limit_and_ends_with_the_outage(backend, tmp_path, clock, with_manual_clock, events):
+    is_up, worker = threading.Event(), with_manual_clock(Worker(backend.url, history=f"sqlite:{tmp_path}/history.db"))
+
+    @worker.trigger("orders", name="t", concurrency=4, retry=Retry(5, first=4, factor=1))
+    def call(customer: str):
+        if not is_up.is_set():
+            raise TransientError
+
+    with worker:
+        backend.deliver("queue:///orders", ["down"] * 50)
+        trigger = worker.triggers["t"]
+        wait_until(lambda: trigger.standstills["retry"] and waiting(trigger) == trigger.buffer["fetched"])
+        standstill, count = trigger.standstills["retry"], waiting(trigger)
+        assert 28 <= count <= 30
+        assert "prefetch" in standstill.cause
+        clock.advance(4)
+        wait_until(lambda: trigger.counters["retrying"] == 2 * count and waiting(trigger) >= count)
+        assert (trigger.standstills["retry"], trigger.buffer["fetched"]) == (standstill, count)
+        assert [event.name for event in events].count("retries_fill_window") == 1
+        is_up.set()
+        clock.advance(4)
+        wait_until(lambda: trigger.counters["completed"] == 50 and trigger.standstills["retry"] is None)
+
+
+@pytest.mark.parametrize("settings", [{"prefetch": 10}, {"history": "memory:"}, {"concurrency": 1}])
+def test_other_triggers_have_no_allowance(start, settings):
+    trigger = start(notify, ["down"], retry=LATER, **{"concurrency": 4, **settings})
+    wait_until(lambda: waiting(trigger))
+    assert trigger.pipeline._parts.flow_control.retry_allowance is None
+
+
+def test_waiting_messages_are_exempt_only_within_the_byte_limit(start, tmp_path, monkeypatch):
+    (file := tmp_path / "jmsclient.toml").write_text("[destinations.orders]\nbuffer_bytes = 35000")
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
+    trigger = start(notify, ["down" * 2500] * 30, concurrency=4, retry=LATER)
+    wait_until(lambda: trigger.standstills["retry"] and waiting(trigger) == trigger.buffer["fetched"])
+    assert waiting(trigger) <= 13
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("policy", ["suspend", "throw"])
+def test_abandoned_call_suspends_only_a_trigger_that_suspends_on_failures(start, is_async, policy):
+    answer = threading.Event()
+
+    def charge(order: str):
+        answer.wait(TIMEOUT)
+
+    async def charge_async(order: str):
+        await asyncio.to_thread(charge, order)
+
+    try:
+        trigger = start(charge_async if is_async else charge, list("123"), timeout=0.1, on_retry_failure=policy)
+        if policy == "suspend":
+            wait_until(lambda: trigger.state == "suspended" and trigger.pipeline.is_idle)
+            assert (trigger.reason, trigger.counters["in_doubt"]) == ("retry_failure", 1)
+            answer.set()
+            trigger.resume()
+            wait_until(lambda: trigger.counters["completed"] == 2)
+        else:
+            wait_until(lambda: trigger.counters["in_doubt"] == 3)
+            assert trigger.reason is None
+    finally:
+        answer.set()
