@@ -23,6 +23,16 @@ def also_transacted(function):
     return function
 
 
+def scenes(variants):
+    """Declare a scene for each name in `variants`, which calls the decorated function with that name's keywords."""
+
+    def declare(function):
+        _scenes.update({name: partial(function, **keywords) for name, keywords in variants.items()})
+        return function
+
+    return declare
+
+
 def all_scenes():
     """Return the scenes by name."""
     for file in sorted(Path(__file__).with_name("scenes").glob("*.py")):

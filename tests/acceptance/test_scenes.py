@@ -3,15 +3,13 @@
 import pytest
 
 from tests.acceptance.catalogue import all_scenes
-from tests.acceptance.providers import EXCEPTIONS, IN_EVERY_CI_RUN, PROVIDERS, running
+from tests.acceptance.providers import EXCEPTIONS, PROVIDERS, running
 from tests.acceptance.runner import FAILED, Runner
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-@pytest.fixture(
-    scope="module", params=[pytest.param(name, marks=() if name in IN_EVERY_CI_RUN else pytest.mark.full) for name in PROVIDERS]
-)
+@pytest.fixture(scope="module", params=PROVIDERS)
 def provider(request):
     return request.param
 

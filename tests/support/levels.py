@@ -29,6 +29,7 @@ VARIANTS = {
 """Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
 
 ON_EVERY_VARIANT = (
+    "acceptance/test_scenes.py::*-serial_trigger_stops_under_deliver_current_with_a_mixed_buffer]",
     "acceptance/test_scenes.py::*[cluster-full_queue_only_slows_a_worker*",
     "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
     "history/test_history_contract.py::*[redis-compact*",
@@ -68,6 +69,7 @@ LONG_RUNS = (
     "operations/test_console_page.py::test_layout_*_during_updates",
     "scenarios/simulation/test_simulation.py::test_random_schedules_*00]",
     # The same checks through another API, client or provider, or with processes instead of threads
+    "acceptance/test_scenes.py::*_trigger_stops_under_*",
     *(f"acceptance/test_scenes.py::*[{name}-trickle*" for name in ("embedded", "core", "openwire")),
     *(f"acceptance/test_scenes.py::*[openwire-{scene}*" for scene in ("expired_message_behind", "kill_in")),
     *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
