@@ -226,8 +226,8 @@ class TriggerOptions:
     body_check: bool | Callable[[Message], bytes | str] | None = None
     """Whether to store a hash of each body in the history. A known id with a different hash is In Doubt (`id_reused`).
 
-    By default, only messages whose key is their JMSMessageID are checked, and such a message is parked, or dead-lettered without a
-    durable history. True checks every message and applies `in_doubt`. So does a function, which selects the content to hash.
+    By default, a key is checked if it is the JMSMessageID, or if its message has failed or is parked. The other message is parked,
+    or dead-lettered without a durable history. True, or a function that selects the content, checks all and applies `in_doubt`.
     """
     on_max_deliveries: OnMaxDeliveries = "dead_letter"
     """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. The handler is not called."""

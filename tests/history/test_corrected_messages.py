@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from jmsclient import Message, TriggerOptions, Worker, connect
-from jmsclient.history import Decide
+from jmsclient.history import Decide, HistoryTransaction
 from jmsclient.message import MessageKind
 from jmsclient.message.envelope import decode
 from jmsclient.trigger.state import history_client
@@ -62,8 +62,8 @@ class Orders:
         for parked in self.history.in_doubt("orders"):
             key = {"trigger": "orders", "id": parked.id, "source": parked.source, "token": ""}
             assert self.history.exchange([Decide(**key, decision=decision, by="test")])[0].done
-        with self.worker():
-            wait_until(lambda: not self.history.decided("orders"))
+        with self.worker() as worker:
+            wait_until(lambda: worker.triggers["orders"].counters["completed"])
 
 
 @pytest.fixture
@@ -117,6 +117,20 @@ def test_batch_trigger_parks_the_correction(orders):
 
     for order in (FAULTY, CORRECTED):
         orders.connection.send("in", order)
+    with worker:
+        assert wait_until(orders.parked) == [("id_reused", CORRECTED)]
+
+
+@pytest.mark.parametrize("orders", ["sql", *REAL[2:]], indirect=True)
+def test_trigger_with_a_history_transaction_parks_the_correction(orders):
+    worker = Worker(orders.url, history=orders.history)
+
+    @worker.trigger("in", name="orders")
+    def book(order: dict, transaction: HistoryTransaction):
+        raise KeyError("customer")
+
+    for order in (FAULTY, CORRECTED):
+        orders.connection.send("in", order, properties={"uuid": "17"})
     with worker:
         assert wait_until(orders.parked) == [("id_reused", CORRECTED)]
 
@@ -181,6 +195,17 @@ def test_other_body_is_a_duplicate_if_the_check_is_off_or_the_entry_has_no_hash(
     orders.run(FAULTY, CORRECTED, options=TriggerOptions(body_check=False))
     orders.run(CORRECTED)
     assert (orders.runs_of_key(), orders.parked()) == ([FAULTY], [])
+
+
+def test_dead_letter_of_a_failed_correction_runs_when_it_is_requeued(orders):
+    still_faulty = {"id": 17, "version": 2}
+    orders.run(FAULTY, still_faulty)
+    orders.decide("new")
+    with orders.connection.create_session() as session:
+        consumer = session.create_consumer("failed")
+        letters = [consumer.receive(TIMEOUT) for _ in range(2)]
+    orders.run(letters[1])
+    assert orders.runs_of_key() == [FAULTY, still_faulty, still_faulty]
 
 
 def test_requeued_dead_letter_runs_with_an_edited_body(orders):
