@@ -128,7 +128,7 @@ class Cluster(Servers):
         self._address = address
         self._lock = threading.Lock()  # guards creating and refreshing the client
         self._client: Any = None
-        self._proxy = redis.Redis(*address.hosts[0], **address.settings)
+        self._proxy: Any = None
         self._stale = False
 
     def pool(self, key: bytes | str) -> Any:
@@ -147,10 +147,9 @@ class Cluster(Servers):
 
     def close(self) -> None:
         with self._lock:
-            client, self._client = self._client, None
-        if client is not None:
+            clients, self._client = {self._client, self._proxy} - {None}, None
+        for client in clients:
             client.close()
-        self._proxy.close()
 
     def _current(self) -> Any:
         with self._lock:
@@ -169,6 +168,7 @@ class Cluster(Servers):
         except redis.exceptions.RedisClusterException as error:
             if "mode is not enabled" not in str(error):  # redis-py's text for any refusal of CLUSTER SLOTS
                 raise
+            self._proxy = self._proxy or redis.Redis(*self._address.hosts[0], **self._address.settings)
             return self._proxy
 
 
