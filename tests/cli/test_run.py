@@ -49,13 +49,16 @@ def send(jmsclient: CommandLine, body: str, *options: str) -> None:
     assert result.returncode == 0, result.stderr
 
 
-def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
+def test_readme_worker_books_each_order_once_and_shows_a_price(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", readme_worker())
     for number in (17, 18, 17):
-        send(jmsclient, json.dumps({"id": number, "customer": "Ada"}), "--property", f"uuid=order-{number}")
+        send(jmsclient, json.dumps({"id": number}))
     running = jmsclient.start("run", "app:worker", "--url", STORE)
     running.wait_for("was processed before")
     running.wait_for("booking order", times=2)
+    result = jmsclient("send", "prices", "450", "--non-persistent", "--url", STORE)
+    assert result.returncode == 0, result.stderr
+    running.wait_for("price 450")
     running.signal(signal.SIGTERM)
     assert running.wait_for_exit() == 0, running.text()
     output = running.text()
