@@ -9,6 +9,7 @@ from typing import Any
 from jmsclient import errors
 from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient.transport.redaction import HIDDEN
+from jmsclient.transport.sender import DuplicateIdError
 
 
 class MissingRequirementError(errors.ConfigurationError):
@@ -25,10 +26,6 @@ class AddressFullError(errors.ResourceAllocationError):
 
 class AddressMissingError(errors.InvalidDestinationError):
     """Artemis, or a broker that is derived from it, refused a send because the address was deleted."""
-
-
-class DuplicateIdError(errors.TransactionRolledBackError):
-    """Artemis rolled a transaction back, because it already knows the `_AMQ_DUPL_ID` of one of its messages."""
 
 
 class HandleLimitError(errors.ResourceAllocationError):

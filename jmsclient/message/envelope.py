@@ -5,8 +5,8 @@ TEXT and BYTES bodies are stored as they are. MAP and STREAM bodies are JSON wit
 narrow number names its Java type as in `{"$byte": 5}`, and a nested map is `{"$map": {...}}`. The body is decoded only when it is
 read.
 
-The header key `types` names the Java types of narrow properties. The optional key `wire` holds the `WireDetails`, which earlier
-releases ignore.
+The header key `types` names the Java types of narrow properties. Earlier releases ignore the optional keys `wire`, which holds the
+`WireDetails`, and `commit_group`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from json.encoder import encode_basestring as _quoted  # quotes a string as JSON
 from typing import Any
 
 from jmsclient.errors import MessageFormatError
+from jmsclient.message.commit_groups import GroupedContent, commit_group
 from jmsclient.message.content import metadata_size
 from jmsclient.message.conversion import WIDTH_NAMES, WIDTHS
 from jmsclient.message.model import Body, Content, MessageKind, PlainContent, PropertyValue
@@ -74,6 +75,8 @@ def _encode_any(content: Content) -> bytes:
     }
     if types := {name: WIDTH_NAMES[kind] for name, value in header["properties"].items() if (kind := type(value)) in WIDTH_NAMES}:
         header["types"] = types
+    if group := commit_group(content):
+        header["commit_group"] = group
     body = content.body()
     if body is None:
         header["null"] = True
@@ -272,7 +275,7 @@ class EnvelopeContent(Content):
         """Decode the whole message, for sending it unchanged. Raises MessageFormatError."""
         header = self._header
         try:
-            return PlainContent(
+            content = PlainContent(
                 kind=self.kind,
                 body=self.body(),
                 properties=header["properties"],
@@ -282,6 +285,7 @@ class EnvelopeContent(Content):
             )
         except TypeError as error:
             raise MessageFormatError(f"the envelope has an unknown or invalid header: {error}") from error
+        return GroupedContent(content, str(header["commit_group"])) if "commit_group" in header else content
 
     def encoded(self) -> bytes:
         return self._data

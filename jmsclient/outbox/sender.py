@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from jmsclient.clock import Clock
 from jmsclient.destination import parse_destination
-from jmsclient.errors import JmsClientError, SendError, describe_error
+from jmsclient.errors import JmsClientError, MessageFormatError, SendError, describe_error
 from jmsclient.history.outbox import Row
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.message import PlainContent
+from jmsclient.message.commit_groups import commit_group
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary, dropping_late_replies
@@ -53,7 +55,8 @@ class BatchSender:
         next.
         """
         result, deadline = BatchResult(), self._clock.monotonic() + MAX_BATCH_SECONDS
-        for group in _group_by_key_order(rows):
+        keeps_order = self._connections.capabilities.refusal_ends_send
+        for group in _group_by_key_order(_commit_groups(rows) if keeps_order else [[row] for row in rows]):
             for destination, part in _by_destination(queue, group).items():
                 try:
                     self._send_group(destination, part, result, deadline)
@@ -81,6 +84,7 @@ class BatchSender:
                 if session.connection.capabilities.assigns_message_ids:
                     for content in contents:
                         keep_identity(content)
+                session.inner.send_until = deadline
                 session.inner.keeps_waiting = lambda *_: self._clock.monotonic() < deadline + MAX_OVERRUN
                 sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
@@ -120,15 +124,28 @@ def _by_destination(queue: str, rows: Sequence[Row]) -> dict[str, list[Row]]:
     return parts
 
 
-def _group_by_key_order(rows: Sequence[Row]) -> list[list[Row]]:
-    """Group rows so that group n has the n-th message of each key. Messages without a key are all in the first group."""
+def _commit_groups(rows: Sequence[Row]) -> list[list[Row]]:
+    """Join the rows of each commit group. Leave a final group to the next batch, because this batch may lack some of its rows."""
+    units: dict[object, list[Row]] = {}
+    group = None
+    for row in rows:
+        group = None
+        if b'"commit_group"' in row[2]:
+            with suppress(MessageFormatError):  # the send reports the error
+                group = commit_group(from_record(row[2], 0.0))
+        units.setdefault(group or row[0], []).append(row)
+    return list(units.values())[: -1 if group and len(units) > 1 else None]
+
+
+def _group_by_key_order(units: list[list[Row]]) -> list[list[Row]]:
+    """Group units of rows so that group n has the n-th unit of each key. Units without a key are all in the first group."""
     groups: list[list[Row]] = []
     last_group_by_key: dict[str, int] = {}
-    for row in rows:
+    for unit in units:
         group_index = 0
-        if key := row[1]:
+        if key := unit[0][1]:
             group_index = last_group_by_key[key] = last_group_by_key.get(key, -1) + 1
         if group_index == len(groups):
             groups.append([])
-        groups[group_index].append(row)
+        groups[group_index] += unit
     return groups

@@ -88,6 +88,8 @@ class TransportSession(ABC):
     keeps_waiting: KeepsWaiting | None = None
     """The core sets this for a backend that cannot tell a full destination from a slow broker. Such a backend calls it several
     times a second while a send waits. In a transacted session, it replaces the send's deadlines."""
+    send_until: float | None = None
+    """The monotonic time after which such a backend commits the messages that it has sent, and reports the others as unsent."""
     duplicate_cache: str | None = None
     """Identifies the broker's cache of `_AMQ_DUPL_ID` values, if the backend confirms a message that this cache rejects."""
     required_cache: str | None = None

@@ -6,11 +6,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
 from jmsclient.destination import Destination
-from jmsclient.errors import JmsClientError, UnsupportedFeatureError
+from jmsclient.errors import JmsClientError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.message import PlainContent
 
 KeepsWaiting = Callable[[Destination, float], bool]
 """Returns whether to keep waiting for a send to this destination that has made no progress for this many seconds."""
+
+
+class DuplicateIdError(TransactionRolledBackError):
+    """Artemis rolled a transaction back, because it already knows the `_AMQ_DUPL_ID` of one of its messages."""
 
 
 class UnsafeRepeatError(JmsClientError):

@@ -1,7 +1,9 @@
-"""A handler that sends 200 messages per call, against `send_many` of the same messages."""
+"""A handler that sends 200 messages per call, against `send_many` of the same messages, and bulk sends to a distant Classic."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -9,6 +11,7 @@ from queue import SimpleQueue
 from uuid import uuid4
 
 import artemis_clients
+import bench_spring
 from bench_outbox import rabbitmq_url
 from bench_pairs import QUICK, Ratio, Size
 
@@ -60,6 +63,13 @@ def by_send_many(broker_url: BrokerUrl, size: Size) -> float:
     return calls * len(BODIES) / seconds
 
 
+def to_distant_classic(parameters: str, size: Size) -> float:
+    """Run `by_send_many` in a process of its own, because other benchmarks fork and Java does not survive that."""
+    port = bench_spring.delayed_port(3, bench_spring.classic().port)
+    url = bench_spring.url_of("ours", "Classic", port).replace("set.alwaysSyncSend=true&", parameters)
+    return float(subprocess.check_output([sys.executable, __file__, url, str(size.messages)]))
+
+
 def _ratio(broker: str, url: BrokerUrl) -> Ratio:
     name = f"{broker}: 200 sends per call, to send_many"
     return Ratio(name=name, ours=partial(by_handler, url), theirs=partial(by_send_many, url), target=0.6, pairs=5)
@@ -68,4 +78,13 @@ def _ratio(broker: str, url: BrokerUrl) -> Ratio:
 RATIOS = (
     _ratio("RabbitMQ", lambda size: "embedded:" if size is QUICK else rabbitmq_url()),
     _ratio("Artemis", lambda size: artemis_clients.ready(size, persistent=True).url),
+    Ratio(
+        name="Classic, 3 ms away: send_many, to unprotected asynchronous sends",
+        ours=partial(to_distant_classic, ""),
+        theirs=partial(to_distant_classic, "set.alwaysSyncSend=false&"),
+        pairs=3,
+    ),
 )
+
+if __name__ == "__main__":
+    print(by_send_many(lambda _: sys.argv[1], Size(messages=int(sys.argv[2]))))

@@ -1,6 +1,7 @@
 """What arrives at a broker that blocks, refuses or loses a Java client's sends, and what the caller is told. Without Java."""
 
-from contextlib import ExitStack
+import logging
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -15,7 +16,10 @@ from jmsclient.errors import (
     TransactionInDoubtError,
     TransactionRolledBackError,
 )
+from jmsclient.outbox.sender import BatchSender
+from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.sender import UnsafeRepeatError
+from jmsclient.trigger.execution.outbox import stage
 from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from tests.support.fake_jms_sends import OUT, FakeBroker, line
@@ -96,12 +100,13 @@ def test_producers_are_told_the_truth_and_messages_arrive_at_most_once_in_order(
 
     def produce(name):
         session, sender = open_sender(broker)
-        for call in range(4):
+        for turn in range(4):
             if session.is_closed or session.slot.context.failure:
                 session, sender = open_sender(broker)
-            messages = lines(f"{name}.{call}.{number}" for number in range(random.choice([1, 1, 3, 20])))
+            messages = lines(f"{name}.{turn}.{number}" for number in range(random.choice([1, 1, 3, 20])))
             if random.random() < 0.15:
                 timeline.thread(partial(close_later, session)).start()
+            session.send_until = timeline.deadline(random.choice([None, None, 0.1]))
             confirmed, in_doubt, unsent = send(sender, messages, random.choice([0.5, 4, 30]))
             if unsent and not in_doubt and random.random() < 0.5:
                 again, in_doubt, unsent = send(sender, messages[len(confirmed) :])
@@ -125,8 +130,8 @@ def test_producers_are_told_the_truth_and_messages_arrive_at_most_once_in_order(
 @each_seed
 def test_transaction_arrives_whole_or_not_at_all_as_reported(create_broker, product, seed):
     broker, random = unreliable_broker(create_broker, product, seed)
-    for call in range(4):
-        (session, sender), texts = open_sender(broker, transacted=True), [f"{call}.{number}" for number in range(5)]
+    for turn in range(4):
+        (session, sender), texts = open_sender(broker, transacted=True), [f"{turn}.{number}" for number in range(5)]
         if random.random() < 0.5:
             session.keeps_waiting = lambda _, seconds: seconds < 3
         try:
@@ -184,9 +189,9 @@ def outgoing(contents, token="a"):
 def test_messages_of_handlers_arrive_once_in_order_unless_the_call_reports_otherwise(create_broker, product, seed):
     broker, random = unreliable_broker(create_broker, product, seed)
     handlers, calls = Handlers(broker), {}
-    for call in "abcde":
-        texts, share = [f"{call}.{number}" for number in range(random.choice([1, 3, 20]))], random.choice([0, 0.8, 1])
-        messages = outgoing([line(text, text if random.random() < share else None) for text in texts], call)
+    for turn in "abcde":
+        texts, share = [f"{turn}.{number}" for number in range(random.choice([1, 3, 20]))], random.choice([0, 0.8, 1])
+        messages = outgoing([line(text, text if random.random() < share else None) for text in texts], turn)
         calls[publication := handlers.submit(messages)[0]] = messages
         broker.timeline.pause(random.choice([0, 0, 0.5, 3]))
         if random.random() < 0.15:
@@ -293,11 +298,15 @@ def test_failed_commit_of_a_transaction_names_its_outcome(create_broker, product
         session.commit(None)
 
 
-def test_known_id_drops_only_its_own_message(create_broker):
+def warnings(caplog):
+    return sum(record.levelno == logging.WARNING and "dropped" in record.getMessage() for record in caplog.records)
+
+
+def test_known_id_drops_only_its_own_message_with_a_warning(create_broker, caplog):
     broker = create_broker()
     broker.known_ids.add("b")
     assert send(open_sender(broker)[1], [line(text, text[0]) for text in ("a", "b", "c1", "c2", "d")])[1:] == ([], [])
-    assert broker.arrived == ["a", "c1", "d"]
+    assert (broker.arrived, warnings(caplog)) == (["a", "c1", "d"], 2)
 
 
 @pytest.mark.parametrize("fault", ["before", "after"])
@@ -305,5 +314,145 @@ def test_known_id_drops_only_its_own_message(create_broker):
 def test_unconfirmed_send_is_repeated_only_if_each_message_has_an_id(create_broker, fault, ids, is_repeated):
     broker = create_broker()
     broker.commit_faults = [fault]
-    [call] = Handlers(broker).run(outgoing(map(line, "ab", ids)))
-    assert (call.error is None, broker.arrived) == (is_repeated, ["a", "b"] if is_repeated or fault == "after" else [])
+    [publication] = Handlers(broker).run(outgoing(map(line, "ab", ids)))
+    assert (publication.error is None, broker.arrived) == (is_repeated, ["a", "b"] if is_repeated or fault == "after" else [])
+
+
+class Relay:
+    """An outbox with its relay's sender. Each round takes `batch` rows at most."""
+
+    def __init__(self, broker, batch=500, key=None):
+        self.broker, self.batch, self.key, self.rows, self.session = broker, batch, key, [], None
+        self.capabilities = Capabilities(take_on_arrival=True, delivery_count="exact", reject="requeue")
+        self.sender = BatchSender(SimpleNamespace(connections=self, sessions=self), broker.timeline)
+
+    def borrow(self, *_, **__):
+        if self.session is None or self.session.inner.slot.context.failure:
+            inner, sender = open_sender(self.broker)
+            self.session = SimpleNamespace(inner=inner, connection=self, senders=SimpleNamespace(sender=lambda *_: sender))
+        return nullcontext(self.session)
+
+    def discard(self, _):
+        pass
+
+    def store(self, messages):
+        items = [SimpleNamespace(token=message.token, arrival=None) for message in messages]
+        stage(lambda _: self.key, SimpleNamespace(outgoing=messages), items, store_delays=False)
+        self.rows += [(len(self.rows) + number, *message.row[1:]) for number, message in enumerate(messages)]
+
+    def send_batch(self):
+        result = self.sender.send(OUT.route, self.rows[: self.batch])
+        self.rows = [row for row in self.rows if row[0] not in result.sent]
+        return result
+
+    def run(self, *calls):
+        for messages in calls:
+            self.store(messages)
+        end = self.broker.timeline.now + 600
+        while self.rows:
+            self.send_batch()
+            self.broker.timeline.pause(0.02)
+            assert self.broker.timeline.now < end, "the relay has stalled"
+
+
+each_route = pytest.mark.parametrize(
+    "route",
+    [Handlers, Relay, partial(Relay, key="k"), partial(Relay, batch=5)],
+    ids=["handler", "outbox", "keyed", "small batches"],
+)
+
+
+def call(*members):
+    """Return the messages of a call. A member is text such as "a1 a2 b", in which a small first letter is a duplicate id."""
+    texts = [(member, text) for member in members for text in member.split()]
+    return [OutgoingMessage(member, OUT, line(text, text[0] if text.islower() else None)) for member, text in texts]
+
+
+@each_route
+@pytest.mark.parametrize(
+    ("calls", "arrived"),
+    [
+        ([["a1 a2 a3"]], "a1 a2 a3"),
+        ([["a1 X b1 a2 b2"]], "a1 X b1 a2 b2"),
+        ([["X Y Z"], ["a1 a2 a3"]], "X Y Z a1 a2 a3"),
+        ([["a1 a2"], ["a3 a4"], ["a5"]], "a1 a2"),
+        ([["a1 a2", "a3", "b1 b2"]], "a1 a2 b1 b2"),
+        ([["a1"], ["a2 X a3 b1 b2"]], "a1 X b1 b2"),
+        ([["a1"], ["b1 a2 b2"]], "a1 b1"),
+    ],
+    ids=str,
+)
+def test_only_the_messages_of_one_delivery_may_share_an_id(create_broker, caplog, route, calls, arrived):
+    broker, calls = create_broker(), [call(*members) for members in calls]
+    route(broker).run(*calls)
+    assert (broker.arrived, warnings(caplog)) == (arrived.split(), sum(map(len, calls)) - len(arrived.split()))
+
+
+@each_route
+@pytest.mark.parametrize("fault", ["before", "after"])
+def test_repeat_of_an_unconfirmed_send_is_whole_and_gets_no_warning(create_broker, caplog, route, fault):
+    broker = create_broker()
+    broker.commit_faults, sender = [fault], route(broker)
+    sender.run(call("a1 a2 a3"))
+    assert (broker.arrived, warnings(caplog)) == (["a1", "a2", "a3"], 0)
+    sender.run(call("a1"))
+    assert (broker.arrived, warnings(caplog)) == (["a1", "a2", "a3"], 1)
+
+
+def test_unconfirmed_send_excuses_no_drop_of_another_message(create_broker, caplog):
+    broker = create_broker()
+    broker.commit_faults = ["after"]
+    for text in ("first", "second"):
+        send(open_sender(broker)[1], [line(text, "a")])
+    assert (broker.arrived, warnings(caplog)) == (["first"], 1)
+
+
+@each_route
+def test_call_that_has_to_be_divided_warns_of_each_lost_message(create_broker, caplog, route):
+    broker = create_broker(room=2)
+    route(broker).run(call("a1 a2 a3"))
+    assert (broker.arrived, warnings(caplog)) == (["a1"], 2)
+
+
+@each_route
+def test_earlier_congestion_divides_no_call_that_fits(create_broker, route):
+    broker = create_broker()
+    broker.context.congestion.shrink(OUT.route, 2)
+    route(broker).run(call("a1 a2 a3"))
+    assert broker.arrived == ["a1", "a2", "a3"]
+
+
+@pytest.mark.parametrize("route", [Handlers, Relay])
+@each_seed
+def test_each_message_with_an_id_arrives_at_most_once_or_its_drop_is_logged(create_broker, caplog, route, seed):
+    broker, random = unreliable_broker(create_broker, "artemis", seed)
+    caplog.set_level(logging.INFO, "jmsclient")
+    members = [" ".join(f"{random.choice('abcdefgh')}{member}.{number}" for number in range(3)) for member in range(6)]
+    calls = route(broker).run(call(*members[:2]), *map(call, members[2:])) or []
+    texts = " ".join(members).split()
+    for own in map(str.split, members):
+        assert arrived_of(broker, own) == [text for text in own if text in broker.arrived]
+    assert len({text[:2] for text in broker.arrived}) == len({text[0] for text in broker.arrived})
+    if not any(publication.error for publication in calls):
+        assert {text[0] for text in broker.arrived} == {text[0] for text in texts}
+        assert warnings(caplog) <= len(texts) - len(broker.arrived) <= caplog.text.count("dropped")
+
+
+@pytest.mark.parametrize("latency", [0.02, 0.3, 1.0])
+@pytest.mark.parametrize("transacted", [False, True])
+def test_slow_send_that_makes_progress_outlasts_its_timeout(create_broker, latency, transacted):
+    broker, texts = create_broker("classic", latency=latency), [str(number) for number in range(300)]
+    assert send(open_sender(broker, transacted=transacted)[1], lines(texts))[0] == texts
+    assert (broker.discarded, broker.commits) == (0, not transacted)
+
+
+@pytest.mark.parametrize("latency", [0.02, 0.3])
+def test_slow_batch_of_the_relay_commits_its_progress_within_its_lease(create_broker, latency):
+    broker, texts = create_broker("classic", latency=latency), [str(number) for number in range(200)]
+    relay = Relay(broker)
+    relay.store(outgoing(lines(texts)))
+    while relay.rows:
+        start = broker.timeline.now
+        assert relay.send_batch().sent
+        assert broker.timeline.now - start < 2.5
+    assert (broker.arrived, broker.discarded) == (texts, 0)

@@ -13,12 +13,13 @@ from jmsclient import Queue
 from jmsclient.errors import JmsClientError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.capabilities import DUPLICATE_ID
+from jmsclient.transport.sender import DuplicateIdError
 from jmsclient_jvm import congestion, executor
 from jmsclient_jvm.codec.writer import SentHeaders
 from jmsclient_jvm.congestion import Congestion
-from jmsclient_jvm.errors import AddressFullError, DuplicateIdError, RoomAvailableError
+from jmsclient_jvm.errors import AddressFullError, RoomAvailableError
 from jmsclient_jvm.refusals import SendRefusals
-from jmsclient_jvm.sending import attempt, committing, direct, producer
+from jmsclient_jvm.sending import attempt, committing, direct, duplicates, producer
 from jmsclient_jvm.session import JvmSession
 from tests.support.fake_jms import FakeContext
 from tests.support.timeline import TimelineQueue
@@ -53,12 +54,13 @@ class FakeBroker:
         self.arrived, self.known_ids, self.sessions, self.commit_faults = [], set(), [], []
         self.commits = self.discarded = self.round_trips = 0
         self.node, self._context = f"node {next(_numbers)}", None
-        for module in (attempt, committing, congestion, direct, executor):
+        for module in (attempt, committing, congestion, direct, executor, producer):
             monkeypatch.setattr(module, "time", timeline)
         monkeypatch.setattr(executor, "JavaThread", lambda _, target, __: timeline.thread(target))
         monkeypatch.setattr(executor, "SimpleQueue", partial(TimelineQueue, timeline))
         monkeypatch.setattr(jpype, "JException", JavaError)
         monkeypatch.setattr(jpype, "JClass", lambda _: FakeJavaThread)
+        monkeypatch.setattr(duplicates, "_unconfirmed", {})
         monkeypatch.setattr(producer, "to_java", lambda _, __, destination: destination)
         monkeypatch.setattr(producer, "java_name", str)
         monkeypatch.setattr(producer, "is_temporary", lambda *_: False)

@@ -15,6 +15,7 @@ from jmsclient.errors import ConnectionLostError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt
 from jmsclient_jvm.codec.writer import SentHeaders
+from jmsclient_jvm.sending.duplicates import group_end
 from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 
@@ -46,11 +47,13 @@ class SendAttempt:
         self.state = WANTED
         self.receipts: list[Receipt] = []
         self.is_started = False
+        self.is_cut_short = False
+        """Whether to commit the messages that have been sent, and to leave the others."""
         self.progressed_at = time.monotonic()
         self._producer_on = producer_on
         self._lock = threading.Lock()  # guards `state` and `_awaits_commit`
         self._awaits_commit = False
-        self._sent: list[SentHeaders] = []
+        self.sent: list[SentHeaders] = []
         self.future = slot.executor.submit(self._run)
 
     def stop(self, state: AttemptState = CANCELLED) -> bool:
@@ -93,7 +96,10 @@ class SendAttempt:
                 if self.state is CANCELLED:
                     break
                 self.progressed_at = time.monotonic()
-                self._sent += send()
+                self.sent += send()
+                if self.is_cut_short and group_end(self.messages, len(self.sent)) == len(self.sent):
+                    self.messages = self.messages[: len(self.sent)]
+                    break
         return self._commit()
 
     def _commit(self) -> list[Receipt]:
@@ -102,7 +108,7 @@ class SendAttempt:
             self._awaits_commit, receipts = self.state is LEFT, []
             if self.state is WANTED and self.slot.work.has_sends and not self.slot.work.has_releases:
                 self.state, self.progressed_at = COMMITTING, time.monotonic()
-                receipts = list(map(self._producer.apply_headers, self.messages, self._sent))
+                receipts = list(map(self._producer.apply_headers, self.messages, self.sent))
             elif self._awaits_commit:
                 return []
         self.receipts = receipts

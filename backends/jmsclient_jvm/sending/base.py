@@ -23,6 +23,8 @@ from jmsclient_jvm.slot import Slot
 
 CHECK_INTERVAL = 0.25
 """Seconds between a waiting caller's checks whether to keep waiting."""
+BLOCKED_AFTER = 1.5
+"""Seconds without progress after which a send counts as blocked."""
 _UNKNOWN_OUTCOMES = (ConnectionLostError, RequestTimeoutError, TransactionInDoubtError)
 
 
@@ -30,6 +32,7 @@ class SendingSession(Protocol):
     """The part of `JvmSession` that its senders use."""
 
     keeps_waiting: KeepsWaiting | None
+    send_until: float | None
 
     @property
     def slot(self) -> Slot: ...

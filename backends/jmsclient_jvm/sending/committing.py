@@ -11,19 +11,18 @@ from collections.abc import Sequence
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
-from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError
-from jmsclient.events import emit
+from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError, SendError
 from jmsclient.message import PlainContent
-from jmsclient.transport.capabilities import DUPLICATE_ID
+from jmsclient.message.commit_groups import GroupedContent
 from jmsclient.transport.contract import Receipt
-from jmsclient_jvm.errors import DuplicateIdError, SendRefusedAtCommitError
+from jmsclient.transport.sender import DuplicateIdError
+from jmsclient_jvm.errors import SendRefusedAtCommitError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
-from jmsclient_jvm.sending.base import CHECK_INTERVAL, JvmSender
+from jmsclient_jvm.sending.base import BLOCKED_AFTER, CHECK_INTERVAL, JvmSender
+from jmsclient_jvm.sending.duplicates import before_repeated_id, group_end, log_drop, record_commit
 from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 
-BLOCKED_AFTER = 1.5
-"""Seconds without progress after which an attempt counts as blocked."""
 RETRY_INTERVAL = 0.05
 
 
@@ -45,18 +44,25 @@ class CommittingSender(JvmSender):
                 attempt = self._begin(messages[len(receipts) :])
                 if attempt and (part := (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))):
                     receipts += part
-                    deadline, waiting_since = self._deadline(room_deadline, confirm_timeout), time.monotonic()
+                    deadline = self._deadline(room_deadline, confirm_timeout)
+                    waiting_since = time.monotonic()
                 else:
                     clock = self._context.clock
                     yield from as_steps(SignalSafeFuture(clock).wait_until, clock.deadline(RETRY_INTERVAL))
                 attempt = None
-                if len(receipts) < len(messages) and self._gives_up(deadline, waiting_since):
+                if len(receipts) < len(messages) and (self._gives_up(deadline, waiting_since) or (receipts and self._is_late)):
                     raise self._full_error()
         except JmsClientError as error:
-            in_commit = len(attempt.messages) if attempt and attempt.state is COMMITTING else 0
-            failure = self._failure(error, messages, receipts, len(receipts) + in_commit)
+            in_commit = attempt.messages if attempt and attempt.state is COMMITTING else ()
+            failure = self._failure(error, messages, receipts, len(receipts) + len(in_commit))
+            if isinstance(failure, SendError) and failure.in_doubt:
+                record_commit(self._destination, in_commit, is_confirmed=False)
             raise failure from failure.__cause__
         return receipts
+
+    @property
+    def _is_late(self) -> bool:
+        return self._context.clock.remaining(self._session.send_until) == 0
 
     def _gives_up(self, deadline: float | None, waiting_since: float) -> bool:
         return self._context.clock.remaining(deadline) == 0 or not self._is_wanted(time.monotonic() - waiting_since)
@@ -70,14 +76,20 @@ class CommittingSender(JvmSender):
                 return resumed
             if any(attempt.state in (LEFT, CANCELLED) and not attempt.future.done for attempt in blocked):
                 return None
-        part = messages[: 1 if self._singles else congestion.part_size(route)]
-        self._singles = max(0, self._singles - 1)
-        return SendAttempt(self._session.slot, self._producer_on, _before_repeated_id(part) if len(part) > 1 else part)
+        size = 1 if self._singles else congestion.part_size(route)
+        if len(part := messages) > 1:
+            part = before_repeated_id(messages[: size and group_end(messages, min(size, len(messages)))])
+        self._singles = max(0, self._singles - len(part))
+        return SendAttempt(self._session.slot, self._producer_on, part)
 
     def _producer_on(self, slot: Slot) -> JavaProducer:
         if (producer := self._producer).slot is not slot:
             producer = self._producer = JavaProducer(slot, self._destination)
         return producer
+
+    def _shrink(self, attempt: SendAttempt) -> None:
+        self._context.congestion.shrink(self._destination.route, len(attempt.messages))
+        _divide_single_group(attempt.messages)
 
     def _finish(
         self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None, *, is_partial: bool
@@ -89,11 +101,12 @@ class CommittingSender(JvmSender):
                 if self._ends_wait(attempt, deadline, confirm_timeout):
                     return []
             receipts = attempt.future.wait(None)
-        except DuplicateIdError as error:
-            if count > 1 or not attempt.receipts:  # the rejection does not say which message is known
-                self._singles = count
+        except DuplicateIdError:
+            if len(attempt.receipts) != 1:  # the rejection does not say which message is known
+                self._singles += count
+                _divide_single_group(attempt.messages)
                 return []
-            emit("connection", "send_deduplicated", f"{self._name}: {error}", destination=self._destination.address)
+            log_drop(self._destination, attempt.messages[0])
             return attempt.receipts
         except BaseException as error:
             if attempt.state is LEFT:
@@ -101,7 +114,7 @@ class CommittingSender(JvmSender):
             attempt.stop()
             is_full = isinstance(error, ResourceAllocationError) and not isinstance(error, MessageTooLargeError)
             if is_full and count > 1:
-                context.congestion.shrink(self._destination.route, count)
+                self._shrink(attempt)
                 return []
             # A caller with `keeps_waiting` retries by itself. A synchronous attempt either succeeds or raises the broker's reason.
             waits_for_room = is_full and is_partial and self._session.keeps_waiting is None
@@ -109,6 +122,7 @@ class CommittingSender(JvmSender):
                 return []
             raise
         context.congestion.committed(self._destination.route, len(receipts))
+        record_commit(self._destination, attempt.messages[: len(receipts)], is_confirmed=True)
         return receipts
 
     def _ends_wait(self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None) -> bool:
@@ -118,7 +132,8 @@ class CommittingSender(JvmSender):
             if self._context.clock.remaining(deadline) == 0 and seconds >= (confirm_timeout or 0):
                 raise RequestTimeoutError(f"the broker did not answer in time: sending to {self._name}")
             return False
-        gives_up = self._gives_up(deadline, attempt.progressed_at)
+        attempt.is_cut_short = self._is_late
+        gives_up = self._gives_up(None if attempt.sent and seconds < BLOCKED_AFTER else deadline, attempt.progressed_at)
         if not attempt.is_started:
             return (gives_up or slot.is_detached) and attempt.stop()
         if not (gives_up or (seconds >= BLOCKED_AFTER and slot.is_sending)):
@@ -127,7 +142,7 @@ class CommittingSender(JvmSender):
             congestion.blocked[attempt] = self._destination.route
             attempt.detach(congestion.blocked.pop)
         if len(attempt.messages) > 1 and attempt.stop():
-            congestion.shrink(self._destination.route, len(attempt.messages))
+            self._shrink(attempt)
             slot.cancel_send(closes=True)
             return True
         if gives_up and attempt.stop(LEFT):
@@ -135,12 +150,8 @@ class CommittingSender(JvmSender):
         return False
 
 
-def _before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainContent]:
-    """End a transaction before the second message with one `_AMQ_DUPL_ID`, because Artemis learns an id only at the commit."""
-    ids = set()
-    for count, content in enumerate(messages):
-        if (duplicate_id := content.properties().get(DUPLICATE_ID)) is not None:
-            if duplicate_id in ids:
-                return messages[:count]
-            ids.add(duplicate_id)
-    return messages
+def _divide_single_group(messages: Sequence[PlainContent]) -> None:
+    """Let the messages of a failed attempt go out in parts, if they are one commit group."""
+    for content in messages if group_end(messages, 1) == len(messages) else ():
+        if isinstance(content, GroupedContent):
+            content.commit_group = None

@@ -13,7 +13,7 @@ from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import ConfigurationError, JmsClientError, MessageFormatError, RequestTimeoutError, ResourceAllocationError
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Receipt
-from jmsclient_jvm.sending.base import CHECK_INTERVAL, JvmSender
+from jmsclient_jvm.sending.base import BLOCKED_AFTER, CHECK_INTERVAL, JvmSender
 
 _REFUSALS = (ConfigurationError, MessageFormatError, ResourceAllocationError)
 
@@ -58,7 +58,9 @@ class DirectSender(JvmSender):
         future = slot.executor.submit(partial(self._send_each, progress))
         try:
             while not (yield from as_steps(future.wait_until, clock.deadline(CHECK_INTERVAL))):
-                if self._is_wanted(time.monotonic() - progress.advanced_at) if caller_decides else clock.remaining(deadline) != 0:
+                seconds = time.monotonic() - progress.advanced_at
+                is_advancing = progress.receipts and seconds < BLOCKED_AFTER
+                if self._is_wanted(seconds) if caller_decides else is_advancing or clock.remaining(deadline) != 0:
                     continue
                 if not progress.cancel():
                     raise self._full_error()

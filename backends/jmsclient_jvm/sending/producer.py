@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -27,6 +28,8 @@ from jmsclient_jvm.slot import Slot
 MAX_MESSAGES_PER_CALL = 500
 MAX_CONFIRMED_PER_CALL = 16
 """The limit if each send takes a round trip. A call must be short, because a long one counts as blocked."""
+CALL_SECONDS = 0.25
+"""The time to which a call's size adapts, if the broker confirms each message."""
 MAX_BYTES_PER_CALL = 1 << 20
 SendCall = Callable[[], list[SentHeaders]]
 
@@ -45,6 +48,7 @@ class JavaProducer:
         self._is_temporary = is_temporary(slot.context, destination, self._target)
         self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
+        self._confirmed_per_call = 1
         self._writer = MessageWriter(slot.context)
         try:
             with self.noticing_deletion():
@@ -109,14 +113,17 @@ class JavaProducer:
 
     def calls(self, messages: Sequence[PlainContent]) -> Iterator[SendCall]:
         """Yield the calls that send the messages: few for each run of ordinary messages, and one for every other message."""
-        limit = MAX_MESSAGES_PER_CALL if self._context.pipelines_sends else MAX_CONFIRMED_PER_CALL
+        pipelines = self._context.pipelines_sends
         for is_ordinary, group in groupby(messages, self._writer.can_send):
             run = list(group)
             while run and (self._delay or not is_ordinary):  # a single send also resets the producer's delay
                 yield self.prepare([run.pop(0)])
-            count = max(1, min(limit, MAX_BYTES_PER_CALL * len(run) // (1 + sum([content.size for content in run]))))
-            for start in range(0, len(run), count):
-                yield self.prepare(run[start : start + count])
+            fitting = max(1, MAX_BYTES_PER_CALL * len(run) // (1 + sum([content.size for content in run])))
+            while part := run[: min(fitting, MAX_MESSAGES_PER_CALL if pipelines else self._confirmed_per_call)]:
+                run, started = run[len(part) :], time.monotonic()
+                yield self.prepare(part)
+                in_time = int(len(part) * CALL_SECONDS / max(time.monotonic() - started, 1e-6))
+                self._confirmed_per_call = max(1, min(in_time, MAX_CONFIRMED_PER_CALL))
 
     def prepare(self, messages: Sequence[PlainContent]) -> SendCall:
         """Encode one message, or several ordinary ones, and return the call that sends them."""

@@ -70,7 +70,7 @@ class PooledSession:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self.inner.keeps_waiting = self.inner.required_cache = None
+        self.inner.keeps_waiting = self.inner.required_cache = self.inner.send_until = None
         self._on_return(self, error is not None and not is_permanent(error))
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:

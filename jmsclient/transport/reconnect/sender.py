@@ -100,7 +100,7 @@ class ReconnectingSender(Sender):
                 raise UnsafeRepeatError("the confirmation was lost, and the worker may now be connected to another node")
             inner, batch = None if batch is None else batch.inner, None
             transaction_was_empty, session.has_work = not session.has_work, True
-            opened[0].keeps_waiting, standstill = session.keeps_waiting, None
+            opened[0].keeps_waiting, opened[0].send_until, standstill = session.keeps_waiting, session.send_until, None
             if session.transacted:
                 session.sends.add(standstill := Standstill(session.transport.clock, self._standstill_cause))
             try:

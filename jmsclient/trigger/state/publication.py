@@ -14,6 +14,8 @@ from jmsclient.errors import JmsClientError
 from jmsclient.history.commands import Outgoing as OutboxRow
 from jmsclient.instrumentation import SendSpan
 from jmsclient.message import PlainContent
+from jmsclient.message.commit_groups import GroupedContent, commit_group
+from jmsclient.transport.capabilities import DUPLICATE_ID
 
 Outgoing = tuple[Destination, PlainContent]
 MAX_WINDOW = 1024
@@ -85,6 +87,21 @@ def by_destination(messages: Iterable[OutgoingMessage]) -> deque[PublicationPart
     return parts
 
 
+def group_repeated_ids(messages: Sequence[OutgoingMessage]) -> None:
+    """Make a commit group of a delivery's messages to one destination that share an `_AMQ_DUPL_ID`, and of those in between."""
+    if len(messages) < 2 or not any(DUPLICATE_ID in message.content.properties() for message in messages):
+        return
+    for part in by_destination(messages):
+        keys = [(message.token, message.content.properties().get(DUPLICATE_ID)) for message in part.messages]
+        last, end, group = {key: index for index, key in enumerate(keys) if key[1] is not None}, -1, None
+        for index, (key, message) in enumerate(zip(keys, part.messages, strict=True)):
+            if index > end:
+                group = message.content.message_id if last.get(key, index) > index else None
+            end = max(end, last.get(key, index))
+            if group:
+                message.content = GroupedContent(message.content, group)
+
+
 class Publication:
     """The progress of sending one call's messages. The send queue's lock guards it from submission until `on_done` is called."""
 
@@ -121,6 +138,7 @@ class Publication:
     """
 
     def __init__(self, messages: Sequence[OutgoingMessage]) -> None:
+        group_repeated_ids(messages)
         self._messages = messages
         self.parts = by_destination(messages)
         """The unconfirmed messages, grouped by destination. Each group is sent once the previous group is confirmed."""
@@ -130,6 +148,9 @@ class Publication:
     def attempt(self, *, singly: bool) -> None:
         """Choose the messages to send next."""
         self.attempted = list(islice(self.parts[0].messages, 1 if singly else self.window))
+        if not singly and (group := commit_group(self.attempted[-1].content)):
+            later = islice(self.parts[0].messages, len(self.attempted), None)
+            self.attempted += takewhile(lambda message: commit_group(message.content) == group, later)
         if self.one_at_a_time:
             token = self.attempted[0].token
             self.attempted = list(takewhile(lambda message: message.token == token, self.attempted))

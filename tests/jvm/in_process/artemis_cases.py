@@ -146,12 +146,63 @@ def invoice(text):
     return Message(text, properties={"_AMQ_DUPL_ID": text} if text.islower() else {})
 
 
-def test_known_duplicate_id_drops_only_its_own_message(name):
+def drops(caplog):
+    return sum(record.levelname == "WARNING" and "dropped a message" in record.getMessage() for record in caplog.records)
+
+
+def test_known_duplicate_id_drops_only_its_own_message(name, caplog):
     with connect(URL) as connection:
         producer = connection.create_session().create_producer(name)
         producer.send(invoice("b"))
         assert len(producer.send_many(map(invoice, "aXbccY"))) == 6
         assert texts_on(connection, name) == list("baXcY")
+    assert drops(caplog) == 2
+
+
+def run_splitter(tmp_path, name, orders, *, is_async=False, history=True, **settings):
+    """Send each word of an order with its first letter as the id. Return the arrived lines, the dead letters and the calls."""
+    worker, calls = Worker(URL, history=f"sqlite:{tmp_path}/history.db" if history else None), []
+
+    def split_all(batch: list[str], deliveries: list[Delivery]):
+        calls.append(batch)
+        for order, delivery in zip(batch, deliveries, strict=True):
+            for word in order.split():
+                delivery.send(f"{name}.out", word, properties={"_AMQ_DUPL_ID": word[0]})
+
+    def split(order: str, delivery: Delivery):
+        split_all([order], [delivery])
+
+    async def split_async(order: str, delivery: Delivery):
+        split(order, delivery)
+
+    handler = split_async if is_async else split_all if "batch" in settings else split
+    worker.trigger(name, error_destination=f"{name}.failed", **settings)(handler)
+    with connect(URL) as connection:
+        connection.send(f"{name}.out", "known", properties={"_AMQ_DUPL_ID": "k"})
+        connection.create_session().create_producer(name).send_many(orders)
+        with worker:
+            trigger = worker.triggers[name]
+            wait_until(lambda: trigger.counters["completed"] + len(texts_on(connection, f"{name}.failed")) >= len(orders))
+            wait_until(lambda: orders[-1] in texts_on(connection, f"{name}.out"))
+        return " ".join(texts_on(connection, f"{name}.out")[1:]), texts_on(connection, f"{name}.failed"), calls
+
+
+@pytest.mark.parametrize(
+    "settings", [{}, {"is_async": True}, {"batch": 4, "batch_wait": 0.5}, {"outbox": True}, {"outbox": True, "batch": 4}], ids=str
+)
+def test_only_the_lines_of_one_order_may_share_an_id(tmp_path, name, caplog, settings):
+    lines, failed, _ = run_splitter(tmp_path, name, ["a1 a2 a3", "a4 b1 b2", "k1", "z"], **settings)
+    assert (lines, failed, drops(caplog)) == ("a1 a2 a3 b1 b2 z", [], 2)
+
+
+@pytest.mark.parametrize("history", [False, True])
+@pytest.mark.parametrize("settings", [{}, {"is_async": True}, {"concurrency": 3}, {"batch": 4, "batch_wait": 0.1}], ids=str)
+def test_known_id_fails_a_transacted_handler_after_one_run(tmp_path, name, caplog, settings, history):
+    orders = ["a1 a2", "b1 k1", "k2", "k3", "z"]
+    lines, failed, calls = run_splitter(tmp_path, name, orders, transacted=True, history=history, **settings)
+    assert (sorted(lines.split()), sorted(failed)) == (["a1", "a2", "z"], orders[1:4])
+    assert sorted(calls) == [[order] for order in orders]
+    assert (caplog.text.count("failed: MessageFormatError"), "In Doubt" in caplog.text) == (3, False)
 
 
 def run_with_lost_confirmation(monkeypatch, tmp_path, name, invoices, *, commits, **settings):
@@ -184,8 +235,9 @@ def run_with_lost_confirmation(monkeypatch, tmp_path, name, invoices, *, commits
 
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize("outbox", [False, True])
-def test_unconfirmed_sends_with_duplicate_ids_arrive_once(monkeypatch, tmp_path, name, commits, outbox):
-    assert run_with_lost_confirmation(monkeypatch, tmp_path, name, "abc", commits=commits, outbox=outbox) == ("abcz", 0)
+def test_unconfirmed_sends_with_duplicate_ids_arrive_once(monkeypatch, tmp_path, name, caplog, commits, outbox):
+    assert run_with_lost_confirmation(monkeypatch, tmp_path, name, "abbc", commits=commits, outbox=outbox) == ("abbcz", 0)
+    assert drops(caplog) == 0
 
 
 @pytest.mark.parametrize("obstacle", ["no id", "another node", "too late"])

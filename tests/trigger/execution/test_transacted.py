@@ -17,7 +17,9 @@ from jmsclient.errors import ConfigurationError, TransactionInDoubtError, Transa
 from jmsclient.events import Event
 from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend, TestBroker
+from jmsclient.testing.scripted.session import ScriptedSession
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.sender import DuplicateIdError
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
@@ -305,3 +307,31 @@ def test_rollback_of_unrelated_transaction_does_not_acknowledge_message() -> Non
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
         wait_until(lambda: bodies(broker, OUT) == ["a"])
+
+
+@pytest.mark.rule("TR-37")
+@pytest.mark.parametrize("history", [None, "memory:"])
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_commit_that_is_refused_for_a_known_id_fails_its_message_after_one_run(backend, monkeypatch, history, concurrency):
+    worker, ran, commit = Worker(backend.url, history=history), [], ScriptedSession.commit
+
+    def refuse_the_first(session, deadline):
+        backend.refuse_commits(None if refusals else DuplicateIdError("a known id"))
+        refusals.append(True)
+        commit(session, deadline)
+
+    refusals = []
+    monkeypatch.setattr(ScriptedSession, "commit", refuse_the_first)
+    monkeypatch.setattr(ScriptedSession, "duplicate_cache", "node")
+
+    @worker.trigger(Q, transacted=True, concurrency=concurrency, on_error="acknowledge")
+    def book(body: str, delivery: Delivery) -> None:
+        ran.append(body)
+        delivery.send(OUT, body)
+
+    with worker:
+        backend.deliver(Q, Message("known"))
+        wait_until(lambda: worker.triggers[Q].counters["failed"] == 1)
+        backend.deliver(Q, Message("next"))
+        wait_until(lambda: [content.body() for content in backend.waiting(OUT)] == ["next"])
+    assert ran == ["known", "next"]

@@ -1,0 +1,68 @@
+"""Divides a send at Artemis's `_AMQ_DUPL_ID`, and logs the messages that the broker drops for it."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Sequence
+
+from cachetools import LRUCache
+
+from jmsclient.destination import Destination, display_name
+from jmsclient.events import emit
+from jmsclient.message import PlainContent
+from jmsclient.message.commit_groups import commit_group
+from jmsclient.transport.capabilities import DUPLICATE_ID
+
+_lock = threading.Lock()
+_unconfirmed: LRUCache[tuple[str, object], list[int]] = LRUCache(maxsize=100_000)
+"""The hashes of the bodies whose commit was not confirmed, by route and id. It outlives the connection that was lost."""
+
+
+def group_end(messages: Sequence[PlainContent], count: int) -> int:
+    """Return the least count from `count` on that divides no commit group."""
+    group = commit_group(messages[count - 1])
+    while group and count < len(messages) and commit_group(messages[count]) == group:
+        count += 1
+    return count
+
+
+def before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainContent]:
+    """End a transaction before the message or group that repeats an id, because Artemis learns an id only at the commit."""
+    ids, start = set[object](), 0
+    while start < len(messages):
+        end = group_end(messages, start + 1)
+        own = {content.properties().get(DUPLICATE_ID) for content in messages[start:end]} - {None}
+        if not ids.isdisjoint(own):
+            break
+        ids |= own
+        start = end
+    return messages[:start]
+
+
+def record_commit(destination: Destination, messages: Sequence[PlainContent], *, is_confirmed: bool) -> None:
+    """Remember the messages of an unconfirmed commit. A confirmed one proves that no earlier message with its ids has arrived."""
+    if _unconfirmed or not is_confirmed:
+        keys = [((destination.route, id_), content) for content in messages if (id_ := content.properties().get(DUPLICATE_ID))]
+        with _lock:
+            for key, _ in keys:
+                _unconfirmed.pop(key, None)
+            for key, content in () if is_confirmed else keys:
+                _unconfirmed.setdefault(key, []).append(hash(repr(content.body())))
+
+
+def log_drop(destination: Destination, content: PlainContent) -> None:
+    """Warn of a dropped message, unless it repeats one whose commit was not confirmed."""
+    duplicate_id, body = content.properties().get(DUPLICATE_ID), hash(repr(content.body()))
+    with _lock:
+        if is_repeat := body in (bodies := _unconfirmed.get((destination.route, duplicate_id), [])):
+            bodies.remove(body)
+    advice = "it repeats a send that was not confirmed" if is_repeat else "if it is no duplicate, give it an id of its own"
+    text = f"{display_name(destination)}: the broker dropped a message for its known {DUPLICATE_ID} {duplicate_id!r:.200}; {advice}"
+    emit(
+        "connection",
+        "send_deduplicated",
+        text,
+        level=logging.INFO if is_repeat else logging.WARNING,
+        destination=destination.address,
+    )
