@@ -11,6 +11,7 @@ import pytest
 from jmsclient import Queue
 from jmsclient.errors import (
     JmsClientError,
+    MessageTooLargeError,
     ResourceAllocationError,
     SendError,
     TransactionInDoubtError,
@@ -22,6 +23,7 @@ from jmsclient.transport.sender import UnsafeRepeatError
 from jmsclient.trigger.execution.outbox import stage
 from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
+from jmsclient_jvm.errors import SendRefusedAtCommitError
 from tests.support.fake_jms_sends import OUT, FakeBroker, line
 from tests.support.random_cases import tries
 from tests.support.timeline import Timeline
@@ -42,7 +44,9 @@ def unreliable_broker(create_broker, product, seed):
     """Return a broker with a seeded schedule of limits, consumption and lost connections. It recovers within a few minutes."""
     random = Random(seed)
     broker = create_broker(product, seed=seed, room=random.choice([0, 3, 12, 999]), refuses=random.random() < 0.3)
-    broker.commit_faults = random.choices([None, "before", "after", "refused"], [8, 1, 1, 1], k=random.choice([0, 12]))
+    broker.commit_faults = random.choices(
+        [None, "before", "after", "refused", "slow"], [10, 1, 1, 1, 0.5], k=random.choice([0, 12])
+    )
     broker.latency = random.choice([0.001, 0.001, 0.05])
 
     def disturb():
@@ -296,6 +300,101 @@ def test_failed_commit_of_a_transaction_names_its_outcome(create_broker, product
     send(sender, lines("a"))
     with pytest.raises(error):
         session.commit(None)
+
+
+@pytest.mark.parametrize(
+    ("fault", "outcome"),
+    [
+        ("slow", ([], ["a", "b"], [])),
+        (JmsClientError("of unknown meaning"), ([], ["a", "b"], [])),
+        (MessageTooLargeError("too large"), ([], [], ["a", "b"])),
+        (SendRefusedAtCommitError("rollback only"), (["a", "b"], [], [])),
+    ],
+    ids=str,
+)
+def test_outcome_of_a_failed_commit_follows_its_cause(create_broker, fault, outcome):
+    broker = create_broker()
+    broker.commit_faults = [fault]
+    assert send(open_sender(broker)[1], lines("ab")) == outcome
+
+
+@each_product
+def test_retries_at_a_full_queue_block_only_one_session(create_broker, product):
+    broker = create_broker(product, room=0)
+    sender = open_sender(broker)[1]
+    assert [send(sender, lines(text))[2] for text in "abcd"] == [["a"], ["b"], ["c"], ["d"]]
+    assert len(broker.sessions) == 1
+
+
+def test_retry_with_other_properties_is_another_message(create_broker):
+    broker = create_broker(room=0)
+    sender = open_sender(broker)[1]
+    send(sender, [line("a", "first", "ID:chosen")])
+    broker.consume(5)
+    send(sender, [line("a", "second", "ID:chosen")], 30)
+    assert broker.known_ids == {"second"}
+
+
+def test_parts_grow_again_after_a_refusal(create_broker):
+    broker = create_broker()
+    broker.commit_faults = ["refused"]
+    send(open_sender(broker)[1], lines(range(100)))
+    assert (len(broker.arrived), broker.commits) == (100, 7)
+
+
+@each_product
+def test_closing_its_session_ends_a_blocked_send(create_broker, product):
+    broker = create_broker(product, room=0)
+    (session, sender), start = open_sender(broker), broker.timeline.now
+    broker.timeline.thread(
+        lambda: (broker.timeline.pause(3), session.begin_close(), broker.timeline.pause(3), broker.consume(1))
+    ).start()
+    assert (send(sender, lines("a"), 60)[2], broker.timeline.now - start < 4) == (["a"], True)
+
+
+@each_product
+def test_send_that_waits_behind_a_blocked_one_moves_to_another_session(create_broker, product):
+    broker = create_broker(product, room=0)
+    session, sender = open_sender(broker)
+    other, start = session.open_sender(Queue("other"), None), broker.timeline.now
+    broker.timeline.thread(lambda: send(sender, lines("a"), 60)).start()
+    broker.timeline.pause(0.1)
+    assert (send(other, lines("b"), 60)[0], broker.timeline.now - start < 3) == (["b"], True)
+
+
+def test_late_attempt_still_commits_its_whole_group(create_broker):
+    broker, texts = create_broker("classic", latency=0.3), "a1 a2 a3 a4 a5 a6"
+    relay = Relay(broker)
+    relay.store(call(texts))
+    assert (len(relay.send_batch().sent), broker.commits) == (6, 1)
+
+
+def test_transaction_sends_nothing_after_its_caller_has_given_up(create_broker):
+    broker = create_broker(room=0)
+    session, sender = open_sender(broker, transacted=True)
+    assert send(sender, lines("abc")) == ([], ["a"], ["b", "c"])
+    broker.consume(5)
+    session.commit(None)
+    assert broker.arrived == ["a"]
+
+
+def test_transaction_whose_caller_stops_waiting_cannot_commit_a_part(create_broker):
+    broker = create_broker(room=1)
+    session, sender = open_sender(broker, transacted=True)
+    session.keeps_waiting = lambda _, seconds: seconds < 3
+    send(sender, lines("ab"))
+    broker.consume(5)
+    with pytest.raises(TransactionRolledBackError):
+        session.commit(None)
+
+
+def test_refused_send_does_not_hide_earlier_sends_from_a_rollback(create_broker):
+    broker = create_broker(room=1, refuses=True)
+    session, sender = open_sender(broker, transacted=True)
+    session.slot.work.unsettled = 1
+    assert send(sender, lines("ab")) == (["a"], [], ["b"])
+    session.rollback(redelivery_delay=0, deadline=None)
+    assert broker.discarded == 1
 
 
 def warnings(caplog):

@@ -156,3 +156,43 @@ def test_expiry_rolls_back_only_a_transaction_without_other_work(provider, other
     assert list(consumer.receiver.expire([expired])) == ([expired] if other_work else [])
     provider.run_for(1)
     assert (0 in provider.queue, provider.consumed) == (not other_work, [])
+
+
+def test_message_that_a_failed_receive_has_taken_is_not_committed(provider):
+    consumer = Consumer(provider)
+    consumer.accept(consumer.receive())
+    provider.failures["receive"] = 1
+    consumer.receiver.request(1)
+    provider.run_for(0.05)
+    with pytest.raises(TransactionRolledBackError):
+        consumer.transaction.commit()
+
+
+def test_other_receivers_of_a_session_wait_for_the_running_message(provider):
+    consumer = Consumer(provider)
+    other = TransactedReceiver(consumer.transaction, consumer.receiver.spec, consumer)
+    other.open()
+    for receiver in (consumer.receiver, other):
+        receiver.request(1)
+    provider.run_for(1)
+    consumer.accept(consumer.arrivals.pop())
+    consumer.transaction.commit()
+    provider.run_until(lambda: consumer.arrivals)
+    assert provider.consumed == [0]
+
+
+def test_requested_rollback_returns_an_accepted_message(provider):
+    consumer = Consumer(provider)
+    consumer.accept(consumer.receive())
+    consumer.receive()
+    consumer.transaction.undo()
+    assert provider.queue == [0, 1, 2]
+
+
+def test_provenance_depends_on_the_timestamp_and_ends_with_the_connection(provider):
+    consumer = Consumer(provider)
+    identity, _ = consumer.receiver.provenance(arrival := consumer.receive())
+    arrival.content.timestamp += 1
+    consumer.context.end("lost")
+    other, age = consumer.receiver.provenance(arrival)
+    assert (other != identity, age) == (True, math.inf)

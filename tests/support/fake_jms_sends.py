@@ -40,7 +40,8 @@ class JavaError(Exception):
 class FakeBroker:
     """Artemis or ActiveMQ Classic. The queue `OUT` has room for `room` messages, including uncommitted ones.
 
-    Each entry of `commit_faults` applies to one commit: None, "refused", or the connection is lost "before" or "after" it.
+    Each entry of `commit_faults` applies to one commit: None, an error, "refused", "slow", or the connection is lost "before" or
+    "after" it.
     """
 
     def __init__(self, monkeypatch, timeline, product="artemis", *, room=math.inf, refuses=False, latency=0.001):
@@ -168,6 +169,10 @@ class SendingSession:
     def commit(self):
         broker = self.broker
         fault = broker.commit_faults.pop(0) if broker.commit_faults else None
+        if isinstance(fault, JmsClientError):
+            raise JavaError(fault)
+        if fault == "slow":
+            broker.timeline.pause(20)
         if fault == "before":
             self.connection.close()
         self.connection.round_trip()

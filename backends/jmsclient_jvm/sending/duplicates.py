@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from cachetools import LRUCache
@@ -15,7 +16,7 @@ from jmsclient.message.commit_groups import commit_group
 from jmsclient.transport.capabilities import DUPLICATE_ID
 
 _lock = threading.Lock()
-_unconfirmed: LRUCache[tuple[str, object], list[int]] = LRUCache(maxsize=100_000)
+_unconfirmed: LRUCache[tuple[str, object], Counter[int]] = LRUCache(maxsize=100_000)
 """The hashes of the bodies whose commit was not confirmed, by route and id. It outlives the connection that was lost."""
 
 
@@ -43,20 +44,23 @@ def before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainConten
 def record_commit(destination: Destination, messages: Sequence[PlainContent], *, is_confirmed: bool) -> None:
     """Remember the messages of an unconfirmed commit. A confirmed one proves that no earlier message with its ids has arrived."""
     if _unconfirmed or not is_confirmed:
-        keys = [((destination.route, id_), content) for content in messages if (id_ := content.properties().get(DUPLICATE_ID))]
+        bodies = defaultdict[tuple[str, object], Counter[int]](Counter)
+        for content in messages:
+            if duplicate_id := content.properties().get(DUPLICATE_ID):
+                bodies[destination.route, duplicate_id][hash(repr(content.body()))] += 1
         with _lock:
-            for key, _ in keys:
-                _unconfirmed.pop(key, None)
-            for key, content in () if is_confirmed else keys:
-                _unconfirmed.setdefault(key, []).append(hash(repr(content.body())))
+            for key, hashes in bodies.items():
+                earlier = _unconfirmed.pop(key, hashes)
+                if not is_confirmed:
+                    _unconfirmed[key] = earlier | hashes
 
 
 def log_drop(destination: Destination, content: PlainContent) -> None:
     """Warn of a dropped message, unless it repeats one whose commit was not confirmed."""
     duplicate_id, body = content.properties().get(DUPLICATE_ID), hash(repr(content.body()))
     with _lock:
-        if is_repeat := body in (bodies := _unconfirmed.get((destination.route, duplicate_id), [])):
-            bodies.remove(body)
+        if is_repeat := (bodies := _unconfirmed.get((destination.route, duplicate_id), Counter[int]()))[body] > 0:
+            bodies[body] -= 1
     advice = "it repeats a send that was not confirmed" if is_repeat else "if it is no duplicate, give it an id of its own"
     text = f"{display_name(destination)}: the broker dropped a message for its known {DUPLICATE_ID} {duplicate_id!r:.200}; {advice}"
     emit(
