@@ -29,6 +29,8 @@ _NANOSECONDS = re.compile(r"(?<=\.\d{6})\d+")
 def jackson(body_type: Any) -> Decoder:
     """Create a decoder for Jackson's JSON, with names in camelCase, exact decimals, and dates as numbers, arrays or text.
 
+    A time array's fraction must be in nanoseconds, which is Jackson's default. In pydantic's `JsonValue`, a fraction becomes text.
+
     Args:
         body_type: A dataclass or a model, or a list of these.
 

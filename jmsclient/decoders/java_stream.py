@@ -31,15 +31,21 @@ if not (_parser_log := logging.getLogger("javaobj.parser")).level:
 def java_object(message: Message, *, skip: Collection[str] = ()) -> Any:
     """Read an `ObjectMessage` as plain Python data, without loading any Java class. Needs the extra `java-objects`.
 
+    Lists come from arrays, ArrayList, LinkedList, Vector, Stack, ArrayDeque, CopyOnWriteArrayList, HashSet, LinkedHashSet, TreeSet
+    and EnumSet. Dicts come from HashMap, LinkedHashMap, TreeMap, Hashtable, Properties, EnumMap and ConcurrentHashMap. `List.of`,
+    `Set.of`, `Map.of`, `Arrays.asList`, and the empty, singleton, unmodifiable and synchronized forms of `Collections` work too.
+
     Args:
         message: An OBJECT message, or a BYTES message that holds one serialized object.
-        skip: The full names of classes whose objects become None. `*` matches any text, as in "org.joda.*".
+        skip: The full names of classes whose objects become None. `*` matches any text, as in "org.joda.*". You cannot skip
+            a proxy, or a class whose `writeObject` omits its primitive fields.
 
     Returns:
         A `JavaBean` for a bean, a dict for a map, a list for another collection, or a single value.
 
     Raises:
-        MessageFormatError: The object has an unsupported class or a cycle, is damaged, or exceeds a limit.
+        MessageFormatError: The object has an unsupported class or a cycle, is damaged, or exceeds a limit. A substitute named
+            `SerializedForm` or `SerializationProxy` is refused too, and so is a map whose keys are equal in Python.
     """
     patterns = [skip] if isinstance(skip, str) else skip
     return _read(message, cache(lambda name: any(fnmatchcase(name, part) for part in patterns)) if skip else lambda _: False)

@@ -28,7 +28,7 @@ def by_type(types: Mapping[Any, Any], *, property: str | None = None, default: A
         default: The body type or decoder for a message with an unknown name or none. Without it, such a body is invalid.
 
     Returns:
-        A function for `decode=`.
+        A function for `decode=`. It also reads an `ObjectMessage`.
 
     Raises:
         ConfigurationError: An argument is empty or has an unsupported type.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 from tests.support.docs import ROOT
@@ -75,6 +76,35 @@ BACKED_BY = {
         "test_message_above_broker_size_limit_is_refused_locally",
     ],
 }
+IN_PROSE = {
+    ("reference/brokers", "the acknowledge modes other than `TRANSACTED`"): [
+        "test_each_message_kind_round_trips",
+        "test_received_messages_are_acknowledged_automatically",
+        "test_individual_acknowledge_covers_only_one_message",
+        "test_recover_marks_message_as_redelivered",
+    ],
+    ("reference/brokers", "Artemis does not always count a delivery"): [
+        "test_delivery_count_after_connection_loss_depends_on_broker"
+    ],
+    ("reference/brokers", "`holdOnPublishEnabled`"): ["test_delivery_delay_is_applied_if_supported"],
+    ("reference/brokers", "only Broker-J subtracts"): ["test_probe_results_match_documented_measurements"],
+    ("howto/send-receive", "`redelivery_delay`"): [
+        "test_recover_applies_session_redelivery_delay",
+        "test_closing_consumer_cancels_redelivery_delay",
+    ],
+    ("howto/prefetch", "`persistence=NON`"): [
+        "test_deliver_all_delivers_every_taken_message_to_listener",
+        "test_non_persistent_read_ahead_requests_presettled_transfers",
+        "test_presettling_is_not_requested_if_close_would_lose_messages",
+    ],
+    ("howto/java/pauses", "Administration by broker"): [
+        "test_move_reports_moved_and_refused_ids",
+        "test_move_skips_messages_held_by_consumers",
+        "test_move_preserves_content_and_order",
+        "test_invalid_administration_call_raises_with_reason",
+    ],
+}
+"""The statements about brokers that stand outside the table, each by its page and a phrase."""
 RULES = [f"IF-{number}" for number in (11, *range(17, 31), 39)]
 TESTS = [*sorted((ROOT / "tests" / "amqp").rglob("test_*.py")), *sorted((ROOT / "jmsclient" / "testing").rglob("*_checks.py"))]
 DEFINED = {name for path in TESTS for name in re.findall(r"^def (\w+)\(", path.read_text(encoding="utf-8"), re.MULTILINE)}
@@ -93,7 +123,17 @@ def test_each_documented_row_and_quirk_lists_tests() -> None:
 
 
 def test_listed_tests_exist() -> None:
-    assert {name for names in BACKED_BY.values() for name in names} - DEFINED == set()
+    assert {name for names in (*BACKED_BY.values(), *IN_PROSE.values()) for name in names} - DEFINED == set()
+
+
+def test_statements_outside_the_table_are_documented() -> None:
+    pages = {page: " ".join((ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8").split()) for page, _ in IN_PROSE}
+    assert [(page, phrase) for page, phrase in IN_PROSE if phrase not in pages[page]] == []
+
+
+def test_only_broker_j_sends_the_remaining_time_to_live() -> None:
+    files = (ROOT / "docs" / "reference" / "measured").glob("*.json")
+    assert [file.stem for file in files if json.loads(file.read_text(encoding="utf-8"))["found"]["counts_down"]] == ["broker-j"]
 
 
 def test_each_amqp_rule_is_cited_by_a_test() -> None:

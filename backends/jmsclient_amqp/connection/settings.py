@@ -156,6 +156,7 @@ def parse_endpoint(endpoint: Endpoint) -> Settings:
 
 
 def _vhost(endpoint: Endpoint) -> str | None:
+    """Return the URL's virtual host. On RabbitMQ, prefer `amqp://host/NAME` to `?vhost=NAME`, which takes a second handshake."""
     path = endpoint.address.removeprefix("//").partition("/")[2]
     if not path:
         return endpoint.parameters.get("vhost")

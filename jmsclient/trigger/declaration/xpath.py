@@ -34,7 +34,11 @@ def is_xpath(source: object) -> bool:
 
 
 def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Callable[[Message], str | None]:
-    """Return a function that gives the key of the first match, or None. Raises ConfigurationError."""
+    """Return a function that gives the key of the first match, or None. Raises ConfigurationError.
+
+    The key has no surrounding white space. `@id` alone is the root's attribute, and `{urn:example}` selects one namespace. If a
+    decoder returns text, bytes or an element, the path reads that result, and otherwise the message's own XML.
+    """
     from xml.etree.ElementTree import Element  # imported here to keep startup fast
 
     path, attribute = expression.removeprefix(PREFIX).strip(), None
