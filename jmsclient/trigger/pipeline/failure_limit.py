@@ -29,6 +29,8 @@ class FailureLimit:
         self.is_waiting = False
 
     def tick(self, now: float) -> None:
+        if not self._limit:
+            return
         self.is_waiting = False
         if self._is_due(now):
             self._suspension.suspend_all_lanes(

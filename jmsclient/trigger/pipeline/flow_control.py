@@ -33,6 +33,8 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 PACING_PERIOD = 1.0
 """The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
+REFILL_FRACTION = 0.75
+"""The fraction of its paced size to which read ahead lets the buffer fall, so that one request fetches many messages."""
 MAX_BLOCKED_WORK = 5.0
 """The seconds of work that paced read ahead may buffer in search of a free `order_by` key, if all of it has to run in sequence."""
 ASSUMED_CALL_DURATION = 0.25
@@ -60,7 +62,7 @@ class PrefetchPacer:
         self._min_prefetch = declaration.batch
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
         self.is_active = rate_limiter is not None or is_required or (declaration.prefetch is None and not read_ahead)
-        self._may_rest = read_ahead and rate_limiter is None
+        self._requests_in_bulk = read_ahead and rate_limiter is None
         self._rests_until = 0.0  # once the limit has reached a window that never changes, it stays there for the period
         self._period_start = 0.0
         self._admitted_at_start = 0  # messages that left the buffer before the current period
@@ -80,11 +82,13 @@ class PrefetchPacer:
             self._admitted_last_period = admitted - self._admitted_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._admitted_at_start = now, admitted
         limit = max(self._min_prefetch, self._admitted_last_period, admitted - self._admitted_at_start)
-        if self._may_rest and limit >= buffer.window:
-            self._rests_until = self._period_start + PACING_PERIOD
-        buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(
-            0, free_slots - waiting
-        )
+        target = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(0, free_slots - waiting)
+        if self._requests_in_bulk:
+            if limit >= buffer.window:
+                self._rests_until = self._period_start + PACING_PERIOD
+            elif (remaining := buffer.granted + max(0, waiting - free_slots)) > target * REFILL_FRACTION:
+                target = min(target, remaining)
+        buffer.max_prefetched = target
 
 
 class FlowControl:

@@ -161,6 +161,7 @@ def test_quick_trigger_reaches_the_whole_buffer(backend, with_manual_clock):
     with worker:
         backend.deliver(Q, ["1"] * 1100 + ["slow"] + ["1"] * 1100, persistent=False)
         wait_until(lambda: handlers.calls and worker.triggers["t"].buffer["buffered"] >= 740)
+        assert worker.triggers["t"].buffer["requests_sent"] < 100
         handlers.proceed.set()
 
 
