@@ -156,17 +156,17 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
     A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt. The
     confirmation applies to every service that uses the history. A Redis cluster needs --namespace.
     """
+    is_cluster = url.partition(":")[0].lower().endswith("+cluster")  # only there does each trigger have its own loss mark
     with _open_history(url, namespace) as store:
         # Pass each name both as typed and converted to a default trigger name, which is a destination URI. A new trigger has no
         # entries yet, so the history cannot show which of the two names the worker uses.
         was_untrusted = store.trust({*triggers, *map(default_trigger_name, triggers)})
-        scope = HistoryScope(store)
-        if not scope.triggers and scope.other_namespaces:
+        if is_cluster and not (scope := HistoryScope(store)).triggers and scope.other_namespaces:
             scope.print_hints()
     if was_untrusted:
         echo("the history is now trusted: messages with no record are New")
-    elif url.partition(":")[0].lower().endswith("+cluster"):  # a cluster has one loss mark per trigger
-        echo("nothing was trusted, because no trigger of this namespace has used the cluster; name each one with --trigger")
+    elif is_cluster:
+        echo(f"nothing was trusted: namespace {namespace!r} has not used the cluster; check --namespace, or name each --trigger")
     else:
         echo("the history was already trusted: messages with no record are New")
 

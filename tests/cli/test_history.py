@@ -168,6 +168,11 @@ def test_trust_command_allows_claims_on_a_replaced_history(tmp_path: Path, capsy
     assert "was already trusted" in capsys.readouterr().out
 
 
+def test_trust_command_does_not_ask_for_a_namespace_if_it_covers_all(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["history", "trust", history]) == 0
+    assert capsys.readouterr().err == ""
+
+
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
