@@ -22,6 +22,7 @@ NON_SETTING_FIELDS = {
     "reads_dead_letters",
     "destination_settings",
     "buffers",
+    "fixed_read_ahead",
     "relay",
 }
 """The fields of `Declaration` that are not settings. They come from the call's arguments or from the running worker."""
