@@ -65,13 +65,15 @@ class RedeliveringReceiver(AmqpReceiver):
         for arrival in arrivals:
             if self._held.pop(arrival.tag, None) is not None:
                 self._released_locally[arrival.tag] = arrival
+                if state != RELEASE and hasattr(arrival, "unmarked"):  # a retry counts as a delivery
+                    del arrival.unmarked
         if self.link.phase is Phase.OPEN and not self._drain.waiters:
             # Withdraw the link's credit and request it again, so that the released messages are delivered first.
             self._request(self.link.endpoint.withdraw(), None)
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
         """Create a new delivery of a locally released message. The old delivery stays settled."""
-        return Arrival(
+        redelivery = Arrival(
             arrival.receiver,
             arrival.tag,
             arrival.content,
@@ -81,3 +83,6 @@ class RedeliveringReceiver(AmqpReceiver):
             count_derived=arrival.count_derived,
             expires_at=arrival.expires_at,
         )
+        if hasattr(arrival, "unmarked"):
+            redelivery.unmarked = True
+        return redelivery

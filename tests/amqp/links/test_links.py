@@ -992,3 +992,19 @@ def test_non_durable_subscriber_redelivers_locally_without_detaching(peer: Peer,
     settled = [frame[4].descriptor for frame in conversation.frames_of(DISPOSITION)]
     assert settled == [0x24]
     assert len(conversation.frames_of(DETACH)) == 1
+
+
+@pytest.mark.rule("TR-53")
+def test_local_redelivery_stays_a_first_delivery_only_after_a_release(peer: Peer, connect: Callable[..., Client]) -> None:
+    peer.product = "ActiveMQ"
+    receiver, sink = connect(peer.url).receive(destination=Topic("t"), kind="topic")
+    receiver.request(2)
+    link = peer.last.receiving_link()
+    for body in "ab":
+        peer.last.transfer(link, described(0x77, text(body)))
+    a, b = wait_for(sink, 2)
+    assert hasattr(a, "unmarked")
+    receiver.settle([a], RETRY)
+    receiver.settle([b], RELEASE)
+    receiver.request(2)
+    assert [hasattr(arrival, "unmarked") for arrival in wait_for(sink, 4)[2:]] == [False, True]
