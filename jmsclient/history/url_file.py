@@ -25,7 +25,7 @@ class UrlFile:
         self._latest: tuple[str, dict[str, Any]] = (location, {})
         self._has_warned = False
         self.path: Path | None = None
-        with suppress(ConfigurationError):  # broken settings do not concern a URL that the program gives
+        with suppress(ConfigurationError, OSError):  # broken settings do not concern a URL that the program gives
             path = read_settings().secret_file("history")
             # Reread only a regular file, because a pipe can be read only once.
             if path is not None and path.is_file() and _read_location(path) == location:

@@ -36,6 +36,19 @@ def test_unusable_file_leaves_the_last_credentials_and_warns_once(file, events, 
     assert "sec/ret" not in warning.text
 
 
+def test_file_that_becomes_unusable_again_warns_again(file, events):
+    source = UrlFile(URL, parse)
+    for text in ("", URL, ""):
+        file.write_text(text)
+        source.credentials()
+    assert len(named(events, "history_file_unusable")) == 2
+
+
+def test_inaccessible_file_does_not_concern_a_url_from_the_program(tmp_path, monkeypatch):
+    monkeypatch.setenv("JMSCLIENT_HISTORY_FILE", str(tmp_path / ("x" * 300)))
+    assert UrlFile(URL, parse).credentials() == {}
+
+
 @pytest.mark.real
 @pytest.mark.parametrize("scheme", ["postgresql", "postgresql+asyncpg", "mysql"])
 def test_sql_history_logs_in_with_the_files_new_user(request, file, monkeypatch, scheme):

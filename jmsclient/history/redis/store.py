@@ -215,9 +215,14 @@ class RedisHistory(PagedHistory):
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         # Run the periodic checks here, because a trigger calls this method regularly even while it is idle.
         if trigger is not None:
-            self._check_durability(self._keys.mark(trigger))
+            self._call(self._persistence.check)
+            self._compaction.is_open()
+            if self._eviction.is_due:
+                self._call(self._eviction.check)
         parked = super().decided(trigger, limit=limit)
-        with suppress(HistoryUnavailableError):  # a full server refuses notices, but its decisions must still be applied
+        with suppress(HistoryUnavailableError):  # a full server refuses these writes, but its decisions must still be applied
+            if trigger is not None:
+                self._check_mark(self._keys.mark(trigger))
             self._call(self._growth.check)
         return parked
 
@@ -263,17 +268,12 @@ class RedisHistory(PagedHistory):
             raise response
         self._refresh_mark(key if isinstance(key, str) else key.decode())
 
-    def _check_durability(self, key: str) -> None:
-        """Check for evictions and data loss, so that an idle trigger detects them too."""
-        self._call(self._persistence.check)
-        self._compaction.is_open()
-        if self._eviction.is_due:
-            self._call(self._eviction.check)
+    def _check_mark(self, key: str) -> None:
+        """Check the loss mark unless a recent call has done so, so that an idle trigger detects a data loss too."""
         mark = self._marks[key]
         if time.monotonic() - mark.checked_at >= MARK_REFRESH_INTERVAL:
             mark.checked_at = time.monotonic()
-            with suppress(HistoryUnavailableError):  # a full server may refuse this, but its decisions must still be applied
-                self._call(partial(self._refresh_mark, key))
+            self._call(partial(self._refresh_mark, key))
 
     def _refresh_mark(self, key: str) -> None:
         """Check the loss mark without any command. If replicas confirm writes, this also rewrites the mark.

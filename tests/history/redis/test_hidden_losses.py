@@ -1,12 +1,16 @@
 """A Redis history notices lost writes without a run id, raises no false alarm, and keeps a loss as a state (TR-53)."""
 
 import math
+import time
 from contextlib import ExitStack
 
 import fakeredis
 import pytest
+import redis
 
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, open_history
+from jmsclient.history.entries import CommandBatch
 from jmsclient.history.forget import forget
 from jmsclient.history.redis import RedisHistory
 from tests.support.recorded import named
@@ -48,6 +52,11 @@ class Site:
         for execute, saved in zip(self._executors, self._saved, strict=True):
             for key, value in saved:
                 execute("RESTORE", key, 0, value)
+
+    def change_mark(self, field, value):
+        for execute in self._executors:
+            for key in execute("KEYS", "jmsclient:mark*"):
+                execute("HSET", key, field, value)
 
     def evict(self):
         for execute in self._executors:
@@ -128,6 +137,69 @@ def test_worker_that_notices_late_does_not_undo_trust(site, lose):
     assert has_alarm(first)
     site.trusted()
     assert [has_alarm(late), has_alarm(first), is_cautious(late)] == [False, False, False]
+
+
+def test_workers_that_lost_writes_record_one_loss(site):
+    first, late = site.trusted(), site.open()
+    site.snapshot()
+    complete(first, "1"), complete(late, "2")
+    site.fail_over()
+    assert [has_alarm(first), has_alarm(late)] == [True, True]
+    assert first.lost_at(TRIGGER) == late.lost_at(TRIGGER)
+
+
+def test_trust_of_release_0_5_ends_a_loss_of_writes(site):
+    history = site.trusted()
+    site.snapshot()
+    complete(history, "1")
+    site.fail_over()
+    assert has_alarm(history)
+    site.change_mark("l", 0)
+    assert [has_alarm(history), has_alarm(history)] == [False, False]
+
+
+def test_loss_is_noticed_after_the_servers_clock_went_back(site):
+    history = site.trusted()
+    site.change_mark("t", int((time.time() + 3600) * 1e6))
+    complete(history, "1")
+    site.snapshot()
+    complete(history, "2")
+    site.fail_over()
+    assert has_alarm(history)
+
+
+def test_replies_that_are_read_out_of_order_do_not_hide_a_loss(site):
+    history = site.trusted()
+    complete(history, "0")  # loads the script, so that the next call runs before its reply is read
+    earlier = history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id="1", token="t"))])
+    wait_until(lambda: history.lookup(TRIGGER, "1"))
+    site.snapshot()
+    complete(history, "2")
+    earlier.replies()
+    site.fail_over()
+    assert has_alarm(history)
+
+
+def test_age_of_a_loss_counts_from_the_loss(site):
+    history = site.trusted()
+    an_hour_ago = int((time.time() - 3600) * 1e6)
+    site.change_mark("l", an_hour_ago), site.change_mark("a", an_hour_ago)
+    assert has_alarm(history)
+    assert 3599 < history.seconds_since_loss(TRIGGER) < 7200
+
+
+def test_poll_of_an_unresponsive_server_waits_for_one_timeout(monkeypatch):
+    def time_out(connection, command, check_health=True):
+        attempts.append(command)
+        raise redis.exceptions.TimeoutError
+
+    attempts, client = [], fakeredis.FakeRedis()
+    with RedisHistory(client) as history:
+        history.decided(TRIGGER)
+        monkeypatch.setattr(client.connection_pool.connection_class, "send_packed_command", time_out)
+        with pytest.raises(HistoryUnavailableError):
+            history.decided(TRIGGER)
+    assert len(attempts) == 1
 
 
 def test_entries_that_end_normally_are_no_loss(site, events, monkeypatch):
