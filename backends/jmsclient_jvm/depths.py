@@ -5,18 +5,14 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
+from concurrent.futures import wait
 from dataclasses import fields, replace
-from typing import NoReturn
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.queries import CachedQuery
-from jmsclient.destination import Destination, Queue, display_name, parse_destination
-from jmsclient.errors import (
-    ConfigurationError,
-    InvalidDestinationError,
-    UnsupportedFeatureError,
-)
-from jmsclient.transport.administration import Administration, DestinationStatistics, PendingByKind
+from jmsclient.destination import Destination, Queue, display_name
+from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
+from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Transport
 
 MAX_MESSAGES, MAX_BYTES, MAX_SECONDS = 1000, 4 << 20, 1.0
@@ -47,14 +43,15 @@ class QueueDepths:
         self._queries: dict[str, CachedQuery[DestinationStatistics]] = {}
         self._inquire_after: dict[str, float] = {}
 
-    def get(self, queue: Destination, *, fresh: bool = False) -> DestinationStatistics:
-        """Return a queue's depth. A recent refusal is reused, and so is a recent answer unless `fresh` is set."""
+    def get(self, queue: Destination, deadline: float | None = None, *, fresh: bool = False) -> DestinationStatistics | None:
+        """Implement `Transport.queue_depth`. A recent refusal is reused, and so is a recent answer unless `fresh` is set."""
         if not isinstance(queue, Queue):
             raise UnsupportedFeatureError(f"{display_name(queue)}: a Java client can count only the messages of a queue")
         query = self._queries.setdefault(queue.route, CachedQuery(lambda: self._refresh(queue), max_age=CACHE_TTL))
         if fresh and query.max_age != REFUSAL_TTL:
             query.expire()
-        return query.refresh().future.result()
+        future = query.refresh().future
+        return future.result() if wait([future], self._clock.remaining(deadline)).done else None
 
     def _refresh(self, queue: Destination) -> DestinationStatistics:
         query = self._queries[queue.route]
@@ -91,27 +88,6 @@ class QueueDepths:
         if counter.has_stopped or (self._transport.capabilities.browse_limit and counter.bytes > TRUSTED_BYTES):
             return replace(_UNKNOWN, messages_at_least=counter.count)
         return replace(_UNKNOWN, messages_current=counter.count)
-
-
-class DepthAdministration(Administration):
-    """The administration of a Java client, which offers only the depth of a queue."""
-
-    pause_kinds = ()
-
-    def __init__(self, depths: QueueDepths) -> None:
-        self._depths = depths
-
-    def statistics(self, destination: str | Destination) -> DestinationStatistics:
-        return self._depths.get(parse_destination(destination), fresh=True)
-
-    def _refuse(self, *_: object, **__: object) -> NoReturn:
-        raise UnsupportedFeatureError(
-            "a Java client offers no administration except the statistics of one queue; name a queue, or use the broker's own tools"
-        )
-
-    destinations = subscriptions = messages = holders = reset_statistics = move = delete = drain = recover_stuck = _refuse
-    pause_production = resume_production = pause_insertion = resume_insertion = pause_consumption = resume_consumption = _refuse
-    create_quota = delete_destination = _define = _refuse
 
 
 class _MessageCounter:

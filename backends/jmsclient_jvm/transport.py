@@ -17,12 +17,12 @@ from jmsclient.destination import Destination, Queue, TemporaryQueue, Topic, dis
 from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError, UnsupportedFeatureError
 from jmsclient.message.content import Content
 from jmsclient.options import DefaultReadAhead
-from jmsclient.transport.administration import Administration, DestinationStatistics
+from jmsclient.transport.administration import Administration, DepthAdministration, DestinationStatistics
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint, Peer, QueueReadAhead, Transport, TransportListener, TransportSession
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.context import AUTO, JvmContext
-from jmsclient_jvm.depths import DepthAdministration, QueueDepths
+from jmsclient_jvm.depths import QueueDepths
 from jmsclient_jvm.runtime import attach_thread, detach_thread, start_jvm
 from jmsclient_jvm.session import JvmSession
 from jmsclient_jvm.slot import Slot
@@ -118,11 +118,11 @@ class JvmTransport(Transport):
                 return QueueReadAhead(DefaultReadAhead.UNKNOWN)
         return known[route]
 
-    def queue_depth(self, destination: Destination) -> DestinationStatistics | None:
-        return self._depths.get(destination)
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._depths.get(destination, deadline)
 
     def administration(self) -> Administration:
-        return DepthAdministration(self._depths)
+        return DepthAdministration(lambda queue: self._depths.get(queue, fresh=True))
 
     def _inquire_depth(self, queue: Destination, deadline: float | None) -> int | None:
         context = self.context

@@ -50,7 +50,9 @@ class DepthQuery:
         self._latest = {uri: statistics for uri, statistics in self._latest.items() if uri in destinations}
         for uri, destination in destinations.items():
             try:
-                found = transport.queue_depth(destination) if administration is None else administration.statistics(destination)
+                found = (
+                    transport.queue_depth(destination, None) if administration is None else administration.statistics(destination)
+                )
             except JmsClientError:  # for example, the user lacks permission to read this destination's statistics
                 found = None
             if found is None:

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_names
@@ -511,6 +511,27 @@ def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
     if not is_collection or not all(isinstance(message_id, str) for message_id in message_ids):
         raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
     return tuple(dict.fromkeys(message_ids))
+
+
+class DepthAdministration(Administration):
+    """The administration of a backend with `Capabilities.depth_inquiry`, which offers only the depth of a queue."""
+
+    pause_kinds = ()
+
+    def __init__(self, depth_of: Callable[[Destination], DestinationStatistics | None]) -> None:
+        self._depth_of = depth_of
+
+    def statistics(self, destination: str | Destination) -> DestinationStatistics:
+        return self._depth_of(parse_destination(destination)) or self._refuse()
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise UnsupportedFeatureError(
+            "this client offers no administration except the statistics of one queue; name a queue, or use the broker's own tools"
+        )
+
+    destinations = subscriptions = messages = holders = reset_statistics = move = delete = drain = recover_stuck = _refuse
+    pause_production = resume_production = pause_insertion = resume_insertion = pause_consumption = resume_consumption = _refuse
+    create_quota = delete_destination = _define = _refuse
 
 
 def checked_target(source: Destination, target: str | Destination) -> Queue:

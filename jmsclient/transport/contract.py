@@ -350,14 +350,15 @@ class Transport(ABC):
         """
         return None
 
-    def queue_depth(self, destination: Destination) -> DestinationStatistics | None:
-        """Find a queue's recent depth for the metrics. It is called only with `Capabilities.depth_inquiry`.
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        """Find a queue's recent depth. It is called only with `Capabilities.depth_inquiry`.
 
         Args:
             destination: The queue.
+            deadline: The monotonic time at which to stop waiting. With None, the backend's own timeout applies.
 
         Returns:
-            Statistics with `messages_current` or `messages_at_least`, or None if there are none.
+            Statistics with `messages_current` or `messages_at_least`, or None if there are none by the deadline.
 
         Raises:
             JmsClientError: The queue is missing, or the broker does not permit the request.
@@ -373,7 +374,11 @@ class Transport(ABC):
         Raises:
             UnsupportedFeatureError: The broker does not support the request.
         """
-        raise UnsupportedFeatureError("this broker does not support administration")
+        from jmsclient.transport.administration import DepthAdministration  # that module imports this one
+
+        if not self.capabilities.depth_inquiry:
+            raise UnsupportedFeatureError("this broker does not support administration")
+        return DepthAdministration(lambda queue: self.queue_depth(queue, None))
 
     @waits
     def ready(self, deadline: float | None) -> WaitSteps[None]:

@@ -146,8 +146,8 @@ class ConnectionPool(Transport):
     def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
         return self.any_connected(deadline).queue_read_ahead(destination, deadline)
 
-    def queue_depth(self, destination: Destination) -> DestinationStatistics | None:
-        return self._first.queue_depth(destination)
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._first.queue_depth(destination, deadline)
 
     def administration(self) -> Administration:
         return self._first.administration()

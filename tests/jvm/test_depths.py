@@ -1,6 +1,8 @@
 """Depths are counted within limits, and neither answers nor refusals are requested at every call. These tests need no Java."""
 
 from dataclasses import replace
+from functools import partial
+from threading import Event
 from unittest.mock import Mock
 from uuid import uuid4
 
@@ -9,7 +11,8 @@ import pytest
 from jmsclient import ConfigurationError, InvalidDestinationError, Queue, UnsupportedFeatureError, connect
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.jms.connection import core_of
-from jmsclient.transport.administration import CALLS
+from jmsclient.transport.administration import CALLS, DepthAdministration
+from jmsclient.transport.contract import Transport
 from jmsclient_jvm import depths
 
 QUEUE = Queue("orders")
@@ -57,7 +60,7 @@ def test_large_count_is_a_lower_bound_if_the_broker_limits_browsers(transport, m
 
 def test_administration_gives_the_current_depth_but_does_not_repeat_a_refused_request(transport):
     inquire = Mock(side_effect=[7, 4, ConfigurationError("refused")])
-    administration = depths.DepthAdministration(depths.QueueDepths(transport, inquire, SYSTEM_CLOCK))
+    administration = DepthAdministration(partial(depths.QueueDepths(transport, inquire, SYSTEM_CLOCK).get, fresh=True))
     assert [administration.statistics("orders").messages_current for _ in range(2)] == [7, 4]
     for _ in range(2):
         with pytest.raises(ConfigurationError, match="refused"):
@@ -67,4 +70,19 @@ def test_administration_gives_the_current_depth_but_does_not_repeat_a_refused_re
 def test_administration_refuses_every_other_call():
     for call in CALLS - {"statistics"}:
         with pytest.raises(UnsupportedFeatureError, match="except the statistics of one queue"):
-            getattr(depths.DepthAdministration(Mock()), call)("orders")
+            getattr(DepthAdministration(Mock()), call)("orders")
+
+
+def test_query_that_outlasts_the_deadline_serves_a_later_call(transport):
+    answer = Event()
+    queues = depths.QueueDepths(transport, lambda *_: answer.wait(20) and 7, SYSTEM_CLOCK)
+    assert queues.get(QUEUE, SYSTEM_CLOCK.deadline(0)) is None
+    answer.set()
+    assert queues.get(QUEUE, None).messages_current == 7
+
+
+def test_backend_that_implements_only_queue_depth_gives_statistics(transport):
+    queues = depths.QueueDepths(transport, lambda *_: 7, SYSTEM_CLOCK)
+    backend = Mock(queue_depth=lambda queue, deadline: queues.get(queue, deadline), capabilities=Mock(depth_inquiry=True))
+    assert Transport.administration(backend).statistics("orders").messages_current == 7
+    assert transport.queue_depth(QUEUE, None) is None

@@ -443,8 +443,8 @@ class ReconnectingTransport(Transport):
     def queue_read_ahead(self, destination: Destination, deadline: float | None) -> QueueReadAhead | None:
         return self._wait_for_transport(deadline).queue_read_ahead(destination, deadline)
 
-    def queue_depth(self, destination: Destination) -> DestinationStatistics | None:
-        return self._wait_for_transport(self.clock.deadline(0.0)).queue_depth(destination)
+    def queue_depth(self, destination: Destination, deadline: float | None) -> DestinationStatistics | None:
+        return self._wait_for_transport(self.clock.deadline(0.0)).queue_depth(destination, deadline)
 
     def administration(self) -> Administration:
         return self._wait_for_transport(self.clock.deadline(0.0)).administration()
