@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from jmsclient.destination import parse_destination
+from jmsclient.errors import RequestTimeoutError
 from jmsclient.operations.console import destinations
 from jmsclient.transport.administration import DestinationStatistics
 
@@ -13,17 +14,19 @@ from jmsclient.transport.administration import DestinationStatistics
 @pytest.fixture
 def console(monkeypatch):
     """Return the metrics of three queues on a Java client, whose queries take a simulated second each."""
-    state = SimpleNamespace(now=100.0, asked=[])
+    state = SimpleNamespace(now=100.0, asked=[], stuck=None)
 
     def statistics(queue):
         state.now += 1
         state.asked.append(queue.name)
+        if queue.name == state.stuck:
+            raise RequestTimeoutError("browsing")
         return DestinationStatistics(messages_current=7)
 
     def depths():
         return [row["messages_current"] for _, row in sorted(state.metrics.sample().items())]
 
-    connection = Mock(administration=Mock(statistics=statistics, destinations=list))
+    state.connection = connection = Mock(administration=Mock(statistics=statistics, destinations=list))
     monkeypatch.setattr(destinations, "time", SimpleNamespace(monotonic=lambda: state.now))
     monkeypatch.setattr(destinations, "core_of", lambda _: Mock(transport=Mock(error_destination=None)))
     state.metrics = destinations.DestinationMetrics(Mock(connection=lambda: connection, destination=parse_destination))
@@ -42,3 +45,14 @@ def test_without_a_viewer_nothing_is_counted_and_old_depths_become_unknown(conso
     console.depths()
     console.now += 60
     assert (console.depths(), console.asked) == ([None] * 3, ["a", "b"])
+
+
+def test_count_that_times_out_hides_no_other_queue(console):
+    console.metrics.add_filter("")
+    console.stuck = "a"
+    assert [console.depths() for _ in range(2)] == [[None, 7, None], [None, 7, 7]]
+
+
+def test_without_a_viewer_each_chart_of_a_slow_management_api_gets_its_point(console):
+    console.connection.capabilities.depth_inquiry = False
+    assert console.depths() == [7, 7, 7]

@@ -34,7 +34,7 @@ OTHERS_PER_SAMPLE = 4
 CACHE_TTL = 5.0
 """Seconds after which the destination list, a destination's row and an unused filter expire."""
 SAMPLE_TIMEOUT = 1.5
-"""Seconds after which a sample starts no further query. The next sample begins with the remaining destinations."""
+"""Seconds after which a sample for a viewer starts no further query. The next sample begins with the remaining destinations."""
 PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
@@ -169,24 +169,20 @@ class DestinationMetrics:
         self._sampled_at = {key: at for key, at in self._sampled_at.items() if key in displayed and now - at < 2 * CHART_STEP}
         rows = {key: self._rows[key] if key in self._sampled_at else self._row(key, None) | actions for key in displayed}
         deadline, sampled_at = time.monotonic() + SAMPLE_TIMEOUT, {}
-        for address in self._addresses_due(displayed, now, may_browse=connection.capabilities.depth_inquiry):
-            if time.monotonic() < deadline:
+        has_viewer, may_browse = any(now - at < CACHE_TTL for at in self._filters.values()), connection.capabilities.depth_inquiry
+        for address in self._addresses_due(displayed, now, may_browse=may_browse):
+            if time.monotonic() < deadline if has_viewer else not may_browse:  # without a viewer, each chart needs its point
                 rows[address], sampled_at[address] = self._query_row(connection, address) | actions, now
         self._rows, self._sampled_at = rows, self._sampled_at | sampled_at
         return rows
 
     def _addresses_due(self, displayed: set[str], now: float, *, may_browse: bool) -> list[str]:
-        """Return the addresses to query now, oldest row first: the triggers' destinations, expired rows, and the next few others.
-
-        If a query may have to browse, return only the expired rows, and only while the overview has a viewer.
-        """
+        """Return the expired rows, oldest first. Unless a query may browse, add the triggers' destinations and a few others."""
         by_age = sorted(displayed, key=lambda address: (self._sampled_at.get(address, -math.inf), address))
         due = {key for key in by_age if self._sampled_at.get(key, -math.inf) <= max(now - CACHE_TTL, self._changed_at)}
         if not may_browse:
             always = self.consumed | self.errors
             due |= {*always, *[address for address in by_age if address not in always][:OTHERS_PER_SAMPLE]}
-        elif all(now - used_at >= CACHE_TTL for used_at in self._filters.values()):
-            return []
         return [address for address in by_age if address in due]
 
     def _query_row(self, connection: Connection, address: str) -> Json:
@@ -214,11 +210,15 @@ class DestinationMetrics:
         return row | {"pending_by_kind": kinds} | self._charts[address].add(statistics, time.monotonic())
 
 
-def _statistics(connection: Connection, destination: Destination) -> DestinationStatistics:
+def _statistics(connection: Connection, destination: Destination) -> DestinationStatistics | None:
     try:
         return connection.administration.statistics(destination)
     except InvalidDestinationError:  # the destination has never been used, so it is empty
         return _UNUSED
+    except RequestTimeoutError:
+        if connection.capabilities.depth_inquiry:  # one queue that is slow to browse must not hide the others
+            return None
+        raise
 
 
 def _subscription_statistics(connection: Connection, name: str) -> DestinationStatistics | None:
