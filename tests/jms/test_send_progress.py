@@ -118,3 +118,16 @@ def test_interruption_leaves_a_batch_in_doubt_and_a_rollback_confirms_nothing(er
     with pytest.raises(type(error)) as caught, progress:
         raise error
     assert (caught.value.confirmed, caught.value.in_doubt, caught.value.unsent) == outcome
+
+
+def test_shared_error_of_a_backend_keeps_its_class_and_text_and_is_not_changed():
+    class QuotaError(ResourceAllocationError):
+        def __init__(self, queue, *, limit):
+            super().__init__(f"{queue} is full")
+            self.limit = limit
+
+    progress, error = SendProgress(None, MessageIds(), transacted=False), QuotaError("rows", limit=5)
+    progress.pending.append([PlainContent(kind=MessageKind.TEXT, body="x", message_id="a", destination="q")])
+    with pytest.raises(QuotaError, match=r"^rows is full$") as caught, progress:
+        raise error
+    assert (caught.value.limit, caught.value.unsent, error.unsent) == (5, ("a",), ())

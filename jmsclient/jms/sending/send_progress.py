@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from copy import copy
+from contextlib import AbstractContextManager
 from types import TracebackType
 
 from jmsclient.errors import JmsClientError, SendError, TransactionRolledBackError
@@ -12,7 +12,7 @@ from jmsclient.jms.sending.outgoing import MessageIds
 from jmsclient.message import PlainContent
 
 
-class SendProgress:
+class SendProgress(AbstractContextManager[object]):
     """A context manager that gives any error of its block the attributes `confirmed`, `in_doubt` and `unsent`."""
 
     def __init__(self, bodies: object, ids: MessageIds, *, transacted: bool) -> None:
@@ -28,9 +28,6 @@ class SendProgress:
         self.confirmed += ids
         self.pending.popleft()
 
-    def __enter__(self) -> None:
-        pass
-
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if error is None:
             return
@@ -39,7 +36,9 @@ class SendProgress:
         if not pending or not isinstance(error, JmsClientError):  # the bodies raised, or the wait was interrupted
             reported, in_doubt = error, pending
         else:
-            reported = copy(error)  # the failure of a connection is one object, which other calls raise too
+            # A connection's failure is one object, which other calls raise too. `copy` would call a constructor that may differ.
+            reported = type(error).__new__(type(error), *error.args)
+            vars(reported).update(vars(error))
             if isinstance(error, SendError):
                 confirmed, in_doubt, unsent = [*confirmed, *error.confirmed], [*error.in_doubt], [*error.unsent]
             unsent += pending[len(confirmed) - len(self.confirmed) + len(in_doubt) + len(unsent) :]
