@@ -2,8 +2,9 @@
 
 import pytest
 
+from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.testing import ManualClock
-from jmsclient_jvm.errors import AddressMissingError
+from jmsclient_jvm.errors import AddressMissingError, standard_error
 from jmsclient_jvm.refusals import REFUSAL_SECONDS, SendRefusals
 
 
@@ -17,3 +18,9 @@ def test_refusal_applies_only_to_its_address_and_expires():
         refusals.check("invoices")
     clock.advance(1)
     refusals.check("invoices")
+
+
+def test_refused_client_id_is_retried_like_an_outage_and_is_still_an_illegal_state():
+    error = standard_error(type("jakarta.jms.InvalidClientIDException", (), {"getCause": lambda _: None})(), "in use")
+    assert isinstance(error, ConnectionLostError)
+    assert isinstance(error, IllegalStateError)

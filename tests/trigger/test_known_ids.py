@@ -1,0 +1,56 @@
+"""A commit that is refused for a known `_AMQ_DUPL_ID` fails only its own message, and only once."""
+
+from contextlib import suppress
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import Message, Worker
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.testing import ScriptedBackend
+from jmsclient.transport.sender import DuplicateIdError
+from jmsclient.trigger.policies import duplicates
+from jmsclient.trigger.state.known_ids import is_committing, was_refused, watching_commit
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.rule("TR-37")
+QUEUE = "queue:///in"
+
+
+def redelivery(id_, body):
+    content = PlainContent(kind=MessageKind.TEXT, body=body, message_id=id_, destination=QUEUE)
+    return Mock(id=id_, arrival=Mock(content=content, delivery_count=2))
+
+
+def test_refusal_concerns_only_that_message_of_that_trigger_and_only_once():
+    trigger, item = uuid4().hex, redelivery("a", "tea")
+    with pytest.raises(DuplicateIdError), watching_commit(trigger, item):
+        raise DuplicateIdError("a known id")
+    others = [("other", item), (trigger, redelivery("b", "tea")), (trigger, redelivery("a", "rum"))]
+    assert not any(was_refused(*other) for other in others)
+    assert [was_refused(trigger, item, forget=True) for _ in range(2)] == [True, False]
+
+
+def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
+    def overtake(trigger, item):
+        """Classify the redelivery during another lane's commit, which is then refused."""
+        monkeypatch.undo()
+        with suppress(DuplicateIdError), watching_commit(trigger, Mock(id=item.id, arrival=item.arrival)):
+            result = is_committing(trigger, item)
+            raise DuplicateIdError("a known id")
+        return result
+
+    ran = []
+    monkeypatch.setattr(duplicates, "is_committing", overtake)
+    with ScriptedBackend() as backend:
+        worker = Worker(backend.url)
+
+        @worker.trigger(QUEUE, transacted=True, concurrency=2, on_error="acknowledge")
+        def book(body: str) -> None:
+            ran.append(body)
+
+        with worker:
+            backend.deliver(QUEUE, Message("known"), delivery_count=2)
+            wait_until(lambda: worker.triggers[QUEUE].counters["failed"] == 1)
+    assert ran == []
