@@ -188,6 +188,8 @@ class TriggerRegistry:
         for unknown in settings.keys() - TriggerSettings.__annotations__.keys():
             suggestions = ["retry"] if "retr" in unknown else get_close_matches(unknown, TriggerSettings.__annotations__, 1)
             hint = f"; did you mean {suggestions[0]}=?" if suggestions else ""
+            if unknown in TriggerOptions.__annotations__:
+                hint = f"; pass options=TriggerOptions({unknown}=…)"
             raise TypeError(f"{method_name}() has no setting {unknown}={hint}")
         settings = {key: to_seconds(value) for key, value in settings.items()}
         has_default_name = settings.get("name") is None

@@ -44,6 +44,7 @@ def handle(body: str) -> None:
     [
         ("trigger", {"concurency": 2}, r"^trigger\(\) has no setting concurency=; did you mean concurrency=\?$"),
         ("join", {"colour": "red"}, r"^join\(\) has no setting colour=$"),
+        ("trigger", {"monitor_interval": 1}, r"; pass options=TriggerOptions\(monitor_interval=…\)$"),
     ],
 )
 def test_unknown_setting_is_refused_with_a_suggestion(declare: str, settings: dict[str, Any], expected: str) -> None:
