@@ -206,8 +206,8 @@ class Complete(Command):
     """Records that processing has finished. Idempotent.
 
     The command succeeds with the owner's token, even after the lease has expired, and recreates a missing entry. With another
-    token, the reply reports a lost lease. An undecided parked entry that still has this token is settled as Duplicate. The outcome
-    `joined` sets the state JOINED.
+    token, the reply reports a lost lease. An undecided parked entry that still has this token is settled as Duplicate, unless it
+    has another hash than `body_hash`. The outcome `joined` sets the state JOINED.
     """
 
     outcome: str = "done"

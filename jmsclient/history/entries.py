@@ -237,6 +237,8 @@ def _complete(stored: StoredEntry | None, command: Complete, now: float) -> tupl
         return stored, _lease_lost_reply(stored, now)
     if stored is not None and stored.state in (State.COMPLETED, State.JOINED):
         return stored, _owned_reply(stored, None, False)
+    if stored is not None and stored.state is State.IN_DOUBT and stored.body_hash not in (None, _latest_hash(stored, command)):
+        return stored, Reply(done=False, entry=stored.to_entry(now))  # a correction was parked during the failed run (TR-47)
     completed = replace(
         stored or _recreated_entry(command, now),
         state=State.JOINED if command.outcome == "joined" else State.COMPLETED,
@@ -394,7 +396,7 @@ def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[St
 IN_PROGRESS = "in_progress"
 """The `Park.reason` that parks a message even though the lease of the entry's owner is still valid (TR-35).
 
-If that owner completes the entry later, the parked copy is dropped.
+If that owner completes the entry later, the parked copy is dropped, unless the run has failed and the copy has another body.
 """
 UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
 """The states in which the owner has not finished with the message."""

@@ -151,6 +151,7 @@ def test_correction_of_a_timed_out_message_is_parked(orders, in_doubt):
     assert ("id_reused", CORRECTED) in orders.parked()
 
 
+@pytest.mark.parametrize("orders", ["sqlite", "fakeredis", *REAL, *COMPACT], indirect=True)
 def test_correction_of_an_unreadable_message_is_parked(orders, monkeypatch):
     real = history_client.readable_body_hash
     monkeypatch.setattr(
@@ -215,3 +216,50 @@ def test_requeued_dead_letter_runs_with_an_edited_body(orders):
     orders.connection.send("in", CORRECTED, properties=dict(letter.properties))
     orders.run(FAULTY)
     assert (orders.runs_of_key(), orders.parked()) == ([FAULTY, CORRECTED], [])
+
+
+@pytest.mark.parametrize("orders", ["sqlite", "sql", "fakeredis", *REAL, *COMPACT], indirect=True)
+@pytest.mark.parametrize(("second", "on_error"), [(CORRECTED, "dead_letter"), (CORRECTED, "acknowledge"), (FAULTY, "dead_letter")])
+def test_only_a_correction_that_was_parked_during_the_run_outlasts_its_failure(orders, second, on_error):
+    orders.hang = threading.Event()
+    with orders.worker(concurrency=2, in_progress="in_doubt", on_error=on_error) as worker:
+        orders.connection.send("in", FAULTY)
+        wait_until(lambda: orders.runs)
+        orders.connection.send("in", second)
+        wait_until(orders.parked)
+        orders.hang.set()
+        wait_until(lambda: worker.triggers["orders"].counters["completed"])
+    assert orders.parked() == [("in_progress", CORRECTED)] * (second == CORRECTED)
+    if second == CORRECTED:
+        orders.decide("new")
+        assert (orders.runs_of_key(), orders.parked()) == ([FAULTY, CORRECTED], [])
+
+
+@pytest.mark.parametrize("orders", ["memory"], indirect=True)
+@pytest.mark.parametrize("on_error", ["dead_letter", "acknowledge"])
+def test_dead_lettered_correction_runs_once_when_it_is_requeued(orders, on_error):
+    orders.run(FAULTY, CORRECTED, on_error=on_error)
+    with orders.connection.create_session() as session:
+        *_, letter = session.create_browser("failed")
+    orders.run(letter, letter, CORRECTED | {"sent": "again"})
+    assert orders.runs_of_key() == [FAULTY, CORRECTED]
+    assert orders.queued("failed").count(CORRECTED) == 1
+
+
+def test_correction_is_parked_if_a_crash_interrupted_the_dead_letter(orders, monkeypatch):
+    with monkeypatch.context() as patch:  # the entry stays `failed`
+        patch.setattr(history_client.HistoryCommands, "complete", lambda self, item, outcome: self.renew(item))
+        orders.run(FAULTY)
+    orders.run(CORRECTED)
+    assert orders.parked() == [("id_reused", CORRECTED)]
+
+
+def test_correction_is_parked_after_an_operator_discarded_the_failed_message(orders):
+    orders.history.claim("orders", "17", source="key", token="crashed", lease=0.0)
+    orders.run(FAULTY)
+    orders.history.exchange([Decide(trigger="orders", id="17", source="key", token="", decision="new", by="test")])
+    with orders.worker(on_error="redeliver"):  # a parked message that fails again is parked as `failed`
+        wait_until(lambda: orders.parked() == [("failed", FAULTY)])
+    orders.decide("duplicate")
+    orders.run(FAULTY, CORRECTED)
+    assert orders.parked() == [("id_reused", CORRECTED)]

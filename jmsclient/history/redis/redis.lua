@@ -228,6 +228,7 @@ local function create_slow_verbs()
     local outcome, entry = template[1], load(key, token, template)
     if held_by_another(entry, token) then return refused_reply(entry, true) end
     if entry and (entry.s == 'completed' or entry.s == 'joined') then return owned_reply(entry, false) end
+    if entry and entry.s == 'in_doubt' and entry.h and entry.h ~= (template[2] or entry.h) then return refused_reply(entry) end
     if not entry and add_compact(key, token, template, template[2]) then return {1, 0, now, 1, token, false} end
     local current = ensure_entry(key, entry, token)
     call('HSET', key, 's', outcome == 'joined' and 'joined' or 'completed', 'o', outcome, 'l', NOW, 'u', NOW)

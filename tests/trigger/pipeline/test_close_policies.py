@@ -7,8 +7,11 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import Message, Retry, TransientError, Worker
-from jmsclient.history.entries import State
+from jmsclient.history import Claim, Decide, Park, State, open_history
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.unreadable import envelope_of
+from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from tests.support.waiting import TIMEOUT, wait_until
@@ -119,6 +122,58 @@ def test_stop_discards_a_message_that_waits_for_a_retry_and_stores_one_that_fail
     parked = [event for event in events if event.name == "parked"]
     assert (handlers.texts.count("1"), report.discarded, len(parked)) == (1, is_waiting, not is_waiting)
     assert report.released == ("2" not in handlers.texts)
+
+
+def test_stop_discards_non_persistent_messages_that_a_backend_keeps(broker, monkeypatch):
+    delivered = Intake.delivered
+
+    def keep_all(intake, batch):  # as a Java client does with a mixed batch
+        for arrival in batch:
+            arrival.persistent = True
+        delivered(intake, batch)
+
+    monkeypatch.setattr(Intake, "delivered", keep_all)
+    handlers, worker = Handlers(), Worker(broker.url, history=None)
+    worker.trigger(CURRENT, name="t")(handlers.plain)
+    with worker:
+        broker.deliver(Q, TEXTS, persistent=False)
+        wait_until(lambda: handlers.calls and worker.triggers["t"].buffer["fetched"] == len(TEXTS))
+        worker.request_stop()
+        handlers.proceed.set()
+        (report,) = worker.stop().triggers
+    assert (handlers.texts, report.discarded, report.released) == (["0"], len(TEXTS) - 1, 0)
+
+
+def test_suspension_discards_nothing(broker):
+    handlers, worker = Handlers(), Worker(broker.url, history=None)
+    worker.trigger(CURRENT, name="t")(handlers.plain)
+    with worker:
+        broker.deliver(Q, TEXTS, persistent=False)
+        trigger = worker.triggers["t"]
+        wait_until(lambda: handlers.calls and trigger.buffer["fetched"] == len(TEXTS))
+        trigger.suspend()
+        handlers.proceed.set()
+        wait_until(lambda: trigger.state == "suspended" and trigger.counters["completed"])
+        trigger.resume()
+        wait_until(lambda: handlers.texts == TEXTS)
+
+
+def test_decided_message_that_is_claimed_at_the_stop_request_runs(broker, tmp_path):
+    handlers, worker = Handlers(), Worker(broker.url, history=(history := open_history(f"sqlite:{tmp_path}/history.db")))
+    exchange, key = history.exchange, {"trigger": "t", "id": "1", "source": "uuid", "token": ""}
+    envelope = envelope_of(PlainContent(kind=MessageKind.TEXT, body="1", persistent=False))
+    exchange([Park(**key, reason="abandoned", envelope=envelope), Decide(**key, decision="new", by="test")])
+
+    def stop_at_claim(commands):
+        if any(isinstance(command, Claim) for command in commands):
+            worker.request_stop()
+        return exchange(commands)
+
+    history.exchange = stop_at_claim
+    handlers.proceed.set()
+    worker.trigger(CURRENT, name="t", non_persistent="read_ahead")(handlers.plain)
+    with history, worker:
+        wait_until(lambda: handlers.texts == ["1"])
 
 
 def test_trigger_without_read_ahead_discards_nothing(broker):

@@ -2,11 +2,14 @@
 
 import asyncio
 import threading
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
 
 from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-57")
@@ -86,6 +89,17 @@ def test_waiting_messages_are_exempt_only_within_the_byte_limit(start, tmp_path,
     trigger = start(notify, ["down" * 2500] * 30, concurrency=4, retry=LATER)
     wait_until(lambda: trigger.standstills["retry"] and waiting(trigger) == trigger.buffer["fetched"])
     assert waiting(trigger) <= 13
+
+
+def test_waiting_messages_are_exempt_only_within_the_limit_of_the_connection(tmp_path):
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, max_unsettled=14)) as broker:
+        worker = Worker(broker.url, history=f"sqlite:{tmp_path}/history.db")
+        worker.trigger("orders", name="t", concurrency=4, retry=LATER)(notify)
+        with worker:
+            broker.deliver("queue:///orders", ["down"] * 40)
+            trigger = worker.triggers["t"]
+            wait_until(lambda: trigger.standstills["retry"] and waiting(trigger) == trigger.buffer["fetched"])
+            assert 10 < waiting(trigger) <= 14
 
 
 @pytest.mark.parametrize("is_async", [False, True])
