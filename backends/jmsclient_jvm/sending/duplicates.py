@@ -48,8 +48,8 @@ def record_commit(destination: Destination, messages: Sequence[PlainContent], *,
         for content in messages:
             if duplicate_id := content.properties().get(DUPLICATE_ID):
                 bodies[destination.route, duplicate_id][hash(repr(content.body()))] += 1
-        with _lock:
-            for key, hashes in bodies.items():
+        for key, hashes in bodies.items():
+            with _lock:
                 earlier = _unconfirmed.pop(key, hashes)
                 if not is_confirmed:
                     _unconfirmed[key] = earlier | hashes
