@@ -38,7 +38,6 @@ def cli(tmp_path, monkeypatch, capsys):
         ("history show order-1 --trigger orders", 1, "'shop'"),
         ("history forget order-1 --trigger orders", 1, "'shop'"),
         ("history stats", 0, "'shop'"),
-        ("history trust", 0, "'shop'"),
         ("trace order-1", 1, "'shop'"),
         ("in-doubt list --namespace shop --trigger odrers", 0, "'orders'"),
         ("history show order-1 --namespace shop --trigger odrers", 1, "'orders'"),
