@@ -111,7 +111,7 @@ def select_ratios(only: list[str], without: list[str]) -> list[tuple[str, Ratio]
     ]
 
 
-def measure_all(ratios: list[Ratio], size: Size, pairs: int, output: Path) -> list[dict[str, Any]]:
+def measure_all(ratios: list[Ratio], size: Size, pairs: int | None, output: Path) -> list[dict[str, Any]]:
     """Measure the ratios and return their lines. `output` is rewritten after each, so an interrupted run keeps its results."""
     progress = Console(stderr=True, width=120, markup=False)
     lines = []
@@ -129,14 +129,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="Print ratios and write them to bench.jsonl.")
     parser.add_argument("--only", action="append", default=[], metavar="WORDS", help="ratios with this in their name; repeatable")
     parser.add_argument("--without", action="append", default=[], metavar="WORDS", help="none with this in its name; repeatable")
-    parser.add_argument("--pairs", type=int, default=PAIRS, help="interleaved pairs a ratio; slow ratios take fewer")
+    parser.add_argument("--pairs", type=int, help=f"interleaved pairs per ratio; default: {PAIRS}, or fewer for slow ratios")
     parser.add_argument("--messages", type=int, help="messages a measurement")
     parser.add_argument("--quick", action="store_true", help="one small pair each, to see that it runs")
     parser.add_argument("--against", metavar="COMMIT", help="compare this tree with a commit instead of with the baselines")
     parser.add_argument("--output", type=Path, default=Path("bench.jsonl"))
     options = parser.parse_args(arguments)
     selected = select_ratios(options.only, options.without)
-    if options.pairs < 1:
+    if options.pairs is not None and options.pairs < 1:
         parser.error("--pairs must be at least 1")
     if not selected:
         parser.error(f"no ratio has {' or '.join(options.only)} in its name")

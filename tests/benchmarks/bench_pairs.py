@@ -66,18 +66,18 @@ class Ratio:
         return self.target is None or (value >= self.target if self.better == "higher" else value <= self.target)
 
 
-def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
+def measure(ratio: Ratio, size: Size, pairs: int | None) -> dict[str, Any]:
     """Measure a ratio and return its line for bench.jsonl.
 
     The two sides alternate in going first, so that drift in the machine's speed affects both. The ratio passes if the median and at
-    least six of nine pairs meet the target.
+    least six of nine pairs meet the target. `pairs` replaces the ratio's own number, unless the ratio is measured only once.
     """
     theirs = ratio.theirs
     for side in (ratio.ours, theirs):
         if side is not None and ratio.pairs == PAIRS:
             side(size)  # warm-up run, not counted
     results: list[tuple[float, float]] = []
-    for number in range(pairs if ratio.pairs == PAIRS else min(pairs, ratio.pairs)):
+    for number in range(pairs if pairs and ratio.pairs > 1 else ratio.pairs):
         if theirs is None:
             results.append((ratio.ours(size), 1.0))
         elif number % 2:
