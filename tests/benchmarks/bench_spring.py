@@ -49,6 +49,8 @@ SETTINGS = {
     "transacted": {"transacted": True},
     "200 groups,": {"order_by": True},
     "16 sessions,": {"prefetch": CONCURRENCY},
+    "outbox": {"outbox": True},
+    "AMQP outbox": {"outbox": True},
     "64": {"concurrency": 64},
     "read ahead": {"non_persistent": "read_ahead"},
 }
@@ -118,7 +120,7 @@ def url_of(contender: str, kind: str, port: int) -> str:
         return f"openwire://bench:bench@{address}?set.alwaysSyncSend=true&classpath={quote(classic().classpath)}"
     if contender.startswith("spring"):
         return f"tcp://{address}" + ("?consumerWindowSize=0" if contender == "spring" else "")
-    return f"amqp://{address}" if kind == "AMQP" else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}"
+    return f"amqp://{address}" if kind.startswith("AMQP") else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}"
 
 
 def start_worker(
@@ -208,7 +210,10 @@ RATIOS += tuple(
         theirs=partial(rate, "spring with prefetch", kind, 5, handler),
         pairs=3,
     )
-    for kind, handler in (("plain", "wait"), ("plain", "send"), ("64", "send"), ("AMQP", "wait"), ("AMQP", "send"))
+    for kind, handler in (
+        *((kind, "wait") for kind in ("plain", "AMQP")),
+        *((kind, "send") for kind in ("plain", "64", "outbox", "AMQP", "AMQP outbox")),
+    )
 )
 RATIOS += (
     Ratio(
