@@ -78,6 +78,7 @@ class AsyncDriver(Driver):
     """
 
     refusals = (PendingRollbackError, ResourceClosedError)
+    has_commit_listeners = False  # `AsyncEngineSource` runs them after a direct commit
     sees_all_waits = False  # a handler can take the driver's connection out of SQLAlchemy's
 
     def __init__(self, engine: AsyncEngine, pooled: Any) -> None:

@@ -131,6 +131,11 @@ class Driver(ABC):
     def restore_settings(self) -> None:  # noqa: B027
         """Undo the settings of `begin`, because the connection returns to the application's pool."""
 
+    @property
+    def has_commit_listeners(self) -> bool:
+        """Whether SQLAlchemy event listeners must run before a handler's COMMIT, which then needs its own round trip."""
+        return self.connection is not self.raw and bool(self.connection.dispatch.commit)
+
     def commit(self) -> None:
         self.connection.commit()
 

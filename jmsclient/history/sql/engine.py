@@ -32,7 +32,7 @@ class EngineSource(SqlSource):
 
     def _take(self, *, for_handler: bool, has_waited: bool) -> Driver:
         driver = self._check_out_in_time() if self._has_server else self._open()
-        driver.may_commit = not for_handler  # the engine's event listeners may want to act before a handler's commit
+        driver.may_commit = not for_handler or driver.package == "psycopg"
         return driver
 
     def _check_out_in_time(self) -> Driver:
@@ -88,6 +88,8 @@ class EngineSource(SqlSource):
             driver.connection.invalidate()
         with contextlib.suppress(*driver.errors), contextlib.closing(driver.connection) as connection:
             if not connection.invalidated:
+                if driver.is_committed and driver.package == "psycopg" and not driver.has_commit_listeners:
+                    connection.commit()  # sends nothing, but SQLAlchemy would otherwise report a rollback
                 driver.restore_settings()
                 if connection.info.pop(_WAS_AUTOCOMMIT, False):
                     driver.set_autocommit(True)

@@ -202,7 +202,7 @@ class HandlerRuns:
 
     def _complete(self, driver: Driver, completions: Sequence[Complete], caller_commits: bool) -> None:
         batch = self._batch(driver)
-        if driver.may_commit and not caller_commits and batch.complete_and_commit(completions):
+        if driver.may_commit and not (caller_commits or driver.has_commit_listeners) and batch.complete_and_commit(completions):
             driver.is_committed = True
         else:
             commit_within = self.lease_of(completions) if caller_commits else self._time_limit
