@@ -57,7 +57,8 @@ def with_orm_session(function: Callable[..., Any], position: int, session_class:
         if overrides_commit:
             session.commit()
         else:
-            _prepare_commit(session)
+            # A failed flush without a savepoint rolls the transaction back, which some drivers cannot tell from a commit.
+            _prepare_commit(session, skips_savepoint=arguments[position].connection.dialect.driver == "psycopg")
         return result
 
     async def call_async(*arguments: Any) -> None:
@@ -71,13 +72,15 @@ def with_orm_session(function: Callable[..., Any], position: int, session_class:
     return call_async if is_async else call
 
 
-def _prepare_commit(session: Any) -> None:
+def _prepare_commit(session: Any, *, skips_savepoint: bool = False) -> None:
     """Do what `Session.commit` does before it commits the connection."""
     if not session.is_active:
         session.commit()  # raises the error that says which flush has failed
     while (savepoint := session.get_nested_transaction()) is not None:
         savepoint.commit()
     session.dispatch.before_commit(session)
+    if skips_savepoint:  # this has no effect if the session has already used the connection
+        session.join_transaction_mode = "rollback_only"
     for _ in range(MAX_FLUSHES):
         session.flush()
         if not (session.new or session.dirty or session.deleted):

@@ -7,11 +7,13 @@ import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy import event
-from sqlalchemy.orm import registry
+from sqlalchemy.orm import Session, registry
 
+from jmsclient import Worker
 from jmsclient.errors import LeaseLostError
 from jmsclient.history import Claim, Complete, SqlHistory, State
-from tests.support.waiting import TIMEOUT
+from jmsclient.testing import ScriptedBackend
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.rule("TR-36")]
 
@@ -83,3 +85,24 @@ def test_lost_lease_commits_nothing(shop):
     with pytest.raises(LeaseLostError):
         process(shop, lambda _: shop.other.execute(take_over, (shop.table.name,)))
     assert shop.ids() == []
+
+
+def test_last_flush_needs_no_savepoint_and_its_failure_is_the_handlers(shop):
+    savepoints, calls = [], []
+    event.listen(shop.engine, "savepoint", lambda _, name: savepoints.append(name))
+
+    def book(text: str, session: Session) -> None:
+        calls.append(text)
+        id_, name = text.split()
+        session.add(shop.order(id=int(id_), name=name))
+
+    texts = ["1 first", "1 same-id", "2 first", "3 last"]
+    with ScriptedBackend() as backend:
+        worker = Worker(backend.url, history=shop.history)
+        worker.trigger("orders", error_destination="queue:///errors")(book)
+        with worker:
+            for count, text in enumerate(texts, 1):
+                backend.deliver("orders", text)
+                wait_until(lambda count=count: len(backend.settlements) == count)
+    assert (shop.ids(), savepoints, calls) == ([1, 3], [], texts)
+    assert [content.body() for content in backend.waiting("queue:///errors")] == texts[1:3]
