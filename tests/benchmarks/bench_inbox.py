@@ -74,5 +74,5 @@ RATIOS = (
         for handlers, batch, target in ((1, 1, 0.55), (16, 1, 0.85), (1, 50, 3))
         for driver in ("asyncpg", "psycopg")
     ),
-    ratio(Service("Session", "psycopg", 16), None),
+    *(ratio(Service("Session", "psycopg", handlers), 0.8) for handlers in (1, 16)),
 )

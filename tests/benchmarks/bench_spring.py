@@ -39,7 +39,7 @@ _PLAIN_TARGETS = {(5, "wait"): 1.1, (5, "send"): 0.8, (1, "wait"): 0.9, (1, "sen
 TARGETS = {
     "plain": _PLAIN_TARGETS,
     "async": _PLAIN_TARGETS,
-    "transacted": {(5, "wait"): 0.8, (5, "send"): 0.75, (1, "wait"): 0.75, (1, "send"): 0.4},
+    "transacted": {(5, "wait"): 0.9, (5, "send"): 0.75, (1, "wait"): 0.75, (1, "send"): 0.4},
     "200 groups,": {(5, "wait"): 1.1, (1, "wait"): 0.85},
     "30 kB orders,": {(1, "wait"): 0.85},
     "16 sessions,": {(5, "wait"): None, (5, "send"): None},
