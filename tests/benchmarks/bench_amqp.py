@@ -21,7 +21,7 @@ import jmsclient
 from jmsclient_amqp.codec.content import AmqpContent
 from jmsclient_amqp.codec.header import HeaderCache
 from jmsclient_amqp.codec.sections import scan
-from jmsclient_amqp.connection.connector import open_socket
+from jmsclient_amqp.connection.connector import try_addresses
 from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_amqp.engine.connection import Engine
 from jmsclient_amqp.engine.delivery_states import ACCEPT
@@ -83,7 +83,7 @@ def bare(bytes_: int) -> Callable[[Size], float]:
     def measured(size: Size) -> float:
         settings = parse_endpoint(jmsclient.transport.registry.parse_url(firehose(bytes_)))
         clock = jmsclient.clock.SYSTEM_CLOCK
-        connection, _ = open_socket(settings, clock, None)
+        connection = try_addresses(settings, clock, None, lambda connection, *_: connection)
         connection.settimeout(None)
         engine = Engine(container="bare")
         engine.open()

@@ -36,11 +36,6 @@ T = TypeVar("T")
 _MAX_SASL_FRAME_SIZE: Final = 1 << 16
 
 
-def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tuple[socket.socket, bytes]:
-    """Connect and authenticate. Return the socket and any bytes that were received after the SASL outcome."""
-    return try_addresses(settings, clock, deadline, lambda connection, received, _: (connection, received))
-
-
 def try_addresses(
     settings: Settings, clock: Clock, deadline: float | None, open_amqp: Callable[[socket.socket, bytes, float | None], T]
 ) -> T:

@@ -27,7 +27,6 @@ class Leases:
         self._in_flight = in_flight
         self._log = context.log
         self._clock = context.clock
-        self._declaration = context.declaration
         self._lease = context.declaration.lease
         self._max_run_time = context.declaration.options.max_run_time
         self._next_renewal = math.inf

@@ -77,7 +77,6 @@ class PolicyRunner:
         self._stop_flags = context.stop_flags
         self._clock = context.clock
         self._counters = context.counters
-        self._declaration = context.declaration
         self._intake = context.intake
         self._deferred = deferred
         self._leases = leases

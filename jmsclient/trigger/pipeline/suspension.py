@@ -112,10 +112,10 @@ class Suspension:
 
     def release_buffer(self) -> None:
         """Drain the suspended lane, and release its buffer to other workers unless the broker would count that as a delivery."""
-        if self.release_counts():
-            self._demand.drain()
-        else:
-            self._demand.drain_and_release()
+        keeps_buffer = self.release_counts()
+        self._demand.drain()  # first, because outstanding demand would fetch the released messages again
+        if not keeps_buffer:
+            self._intake.release_buffered()
 
     def release_after_failures(self) -> None:
         """Give other workers the buffered messages that a counted release does not harm, because failures may last long."""

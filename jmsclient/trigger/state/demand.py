@@ -69,14 +69,6 @@ class Demand:
         """Withdraw the outstanding demand of a paused lane, also on a broker that cannot drain."""
         self._end(self._intake.end_demand)
 
-    def drain_and_release(self) -> int:
-        """Drain, then release the buffered messages and return their number.
-
-        The drain comes first, because outstanding demand would fetch the released messages again.
-        """
-        self.drain()
-        return self._intake.release_buffered()
-
     def _end(self, end_demand: Callable[[float], object]) -> None:
         try:
             end_demand(self._clock.monotonic() + DRAIN_TIMEOUT)
