@@ -71,14 +71,8 @@ def test_the_resolver_decides_after_a_crash(
     assert (printed.call_count, len(jms.in_doubt)) == (charges, parked)
 
 
-@pytest.mark.parametrize(
-    ("queue", "handled", "discarded"),
-    [("prices", 5, 0), ("telemetry", 1, 4)],
-    ids=["deliver_all", "deliver_current"],
-)
-def test_a_stop_follows_the_close_policy(
-    jms: Jms, history: RedisHistory, printed: Mock, queue: str, handled: int, discarded: int
-) -> None:
+def stop_during_the_first_of_five(jms: Jms, history: RedisHistory, printed: Mock, queue: str) -> int:
+    """Return the number of messages that the stop discarded."""
     running = threading.Event()
 
     def work_slowly(*_: object, **__: object) -> None:
@@ -91,6 +85,16 @@ def test_a_stop_follows_the_close_policy(
         jms.send(queue, str(number), persistent=False)
     jms.run(worker, history=history)
     assert running.wait(30)
-    report = worker.stop()
-    assert printed.call_count == handled
-    assert sum(trigger.discarded for trigger in report.triggers) == discarded
+    return sum(trigger.discarded for trigger in worker.stop().triggers)
+
+
+def test_deliver_all_handles_the_buffer(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+    assert stop_during_the_first_of_five(jms, history, printed, "prices") == 0
+    assert printed.call_count > 1
+    # A slow handler reads only a little ahead, so the other prices are still on the queue.
+    assert printed.call_count + len(jms.messages("prices")) == 5
+
+
+def test_deliver_current_discards_the_buffer(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+    assert stop_during_the_first_of_five(jms, history, printed, "telemetry") == 4
+    assert printed.call_count == 1
