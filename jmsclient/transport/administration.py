@@ -19,7 +19,9 @@ from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
-from jmsclient.transport.contract import Outcome
+
+if TYPE_CHECKING:
+    from jmsclient.transport.contract import Outcome
 
 ExpirationPolicy = Literal["discard", "log", "redirect"]
 QuotaPolicy = Literal["fifo", "preemptive"]

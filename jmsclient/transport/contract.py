@@ -29,6 +29,7 @@ from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.message import Content
+from jmsclient.transport.administration import Administration, DepthAdministration, DestinationStatistics
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.endpoint import Endpoint, Peer
 from jmsclient.transport.outcomes import ACCEPT, EXPIRE, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, Verb
@@ -36,7 +37,6 @@ from jmsclient.transport.receiver import Arrival, PositionStore, QueueReadAhead,
 from jmsclient.transport.sender import Begun, KeepsWaiting, Receipt, Sender
 
 if TYPE_CHECKING:
-    from jmsclient.transport.administration import Administration, DestinationStatistics
     from jmsclient.transport.probe import ProbeReport, ProbeRequest
 
 
@@ -374,8 +374,6 @@ class Transport(ABC):
         Raises:
             UnsupportedFeatureError: The broker does not support the request.
         """
-        from jmsclient.transport.administration import DepthAdministration  # that module imports this one
-
         if not self.capabilities.depth_inquiry:
             raise UnsupportedFeatureError("this broker does not support administration")
         return DepthAdministration(lambda queue: self.queue_depth(queue, None))
