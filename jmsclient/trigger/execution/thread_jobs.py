@@ -1,7 +1,7 @@
 """Detects work that an async handler has started on other threads, which continues after the handler is cancelled.
 
 A handler can await a thread in two ways. `asyncio.wrap_future`, which `run_in_executor`, `to_thread` and asgiref use, has a future
-that shows when the job ends. A library with its own threads, such as AnyIO or aiosqlite, has no such future, so this module checks
+that shows when the job ends. A library with its own threads, such as aiosqlite, has no such future, so this module checks
 whether the waiting coroutine refers to a thread.
 
 asyncio has no hook for either case, so two methods of the loop are wrapped. The wrappers do not change behaviour, and record only
@@ -93,6 +93,8 @@ def _waits_for_thread(coroutine: object) -> bool:
     The attributes of `self` count only in the innermost coroutine, because the threads of outer objects serve other purposes.
     """
     frames = list(_frames(coroutine))
+    if any((frame.f_globals.get("__name__"), frame.f_code.co_name) == ("anyio.to_thread", "run_sync") for frame in frames):
+        return True  # AnyIO keeps its threads in a pool, out of sight of its frames
     values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
     # Ignore the threads of jmsclient's own objects, which serve the connection and do no work for the handler.
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):

@@ -58,7 +58,7 @@ async def in_a_task_group(job):
 STARTS = {
     "wrap_future": wrapped,
     "gathered wrap_future": lambda job: asyncio.gather(wrapped(job), asyncio.sleep(60)),
-    "AnyIO": anyio.to_thread.run_sync,
+    "AnyIO": lambda job: anyio.to_thread.run_sync(job, abandon_on_cancel=True),
     "AnyIO in its task group": in_a_task_group,
     "a library's thread": Database,
     "a library's thread in wait_for": lambda job: asyncio.wait_for(Database(job), 60),
@@ -73,6 +73,24 @@ def test_message_is_in_doubt_if_its_handler_times_out_while_awaiting_a_thread(jm
 
     async def handle(delivery):
         await start(lambda: (ran.append(delivery.attempt), release.wait(60)))
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    wait_until(lambda: ran)
+    jms.clock.advance(101)
+    assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
+
+
+def test_message_is_in_doubt_if_anyio_delays_the_cancellation_until_its_thread_ends(jms, release):
+    ran = []
+
+    async def handle(delivery):
+        task = asyncio.current_task()
+
+        def job():
+            ran.append(delivery.attempt)
+            wait_until(lambda: task.cancelling() or release.is_set())
+
+        await anyio.to_thread.run_sync(job)
 
     run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
     wait_until(lambda: ran)
