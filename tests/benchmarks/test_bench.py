@@ -38,7 +38,7 @@ def test_bench_prints_table_and_writes_one_line_per_ratio(tmp_path: Path) -> Non
 
 
 def test_bench_runs_only_selected_ratios(tmp_path: Path) -> None:
-    _, lines = run(tmp_path, "--only", "selector", "--only", "read ahead", "--without", "JVM")
+    _, lines = run(tmp_path, "--only", "selector", "--only", "read ahead", "--without", "JVM", "--without", "Redis")
     assert [line["name"].split(":")[0] for line in lines] == ["embedded", "selector"]
 
 
