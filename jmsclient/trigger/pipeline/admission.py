@@ -89,6 +89,11 @@ class AdmissionControl:
             context, in_flight, settlements, claim_batcher=claim_batcher, deferred=deferred, flow_control=flow_control
         )
 
+    @property
+    def is_occupied(self) -> bool:
+        """Whether a message has left the buffer and is not settled."""
+        return bool(self._intake.buffer.checked_out or self._claim_batcher.waiting or self._in_flight.running)
+
     def take(self, now: float) -> None:
         """Take the messages that may run now, and request more."""
         if self._crash_guard is not None:
@@ -150,7 +155,7 @@ class AdmissionControl:
         if RETRY_FAILURE in self._suspension:
             self._suspension.release_after_failures()
         if self.one_per_commit:
-            if self._intake.buffer.checked_out or self._claim_batcher.waiting or self._in_flight.running:
+            if self.is_occupied:
                 self._suspension.lane_group.occupied()
             elif self._owed or not self._decided:  # otherwise a decided message goes first
                 self._demand.resume(Pause.TRANSACTION)
