@@ -228,6 +228,8 @@ def test_base_backup_started_without_recovery_is_detected(site):
     plain, shared = site.open(), site.open()
     plain.prepare()
     process(site.open(site.proxy.url))
+    # The server itself started from a backup, and PostgreSQL reports a backup's time in whole seconds.
+    wait_until(lambda: site.server.execute("SELECT now() > pg_postmaster_start_time() + '1 second'") == [(True,)])
     backups = [site.copy(site.server) for _ in range(3)]
     process(plain, "2")
     with shared.transaction(Complete(trigger="orders", id="3", token=shared.claim("orders", "3").token)):
