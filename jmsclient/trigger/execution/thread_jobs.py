@@ -94,7 +94,8 @@ def _waits_for_thread(coroutine: object) -> bool:
     """
     frames = list(_frames(coroutine))
     if any((frame.f_globals.get("__name__"), frame.f_code.co_name) == ("anyio.to_thread", "run_sync") for frame in frames):
-        return True  # AnyIO keeps its threads in a pool, out of sight of its frames
+        # AnyIO keeps its threads in a pool, out of sight of its frames. A call that waits for its limiter has no thread yet.
+        return all(frame.f_code.co_name != "acquire_on_behalf_of" for frame in frames)
     values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
     # Ignore the threads of jmsclient's own objects, which serve the connection and do no work for the handler.
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):

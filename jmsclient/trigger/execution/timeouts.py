@@ -150,14 +150,18 @@ class HandlerTimeout:
         handle: asyncio.TimerHandle
         has_running_thread = False
 
+        def check_threads() -> None:
+            nonlocal has_running_thread
+            has_running_thread = thread_jobs.are_running()
+
         def check() -> None:
-            nonlocal handle, has_running_thread
+            nonlocal handle
             if (delay := deadline.check()) > 0:
                 self._stuck.deadlines[job] = deadline.at
                 handle = loop.call_later(delay, check)
             else:
+                loop.call_soon(check_threads)  # directly before the cancellation, because the handler can take another step first
                 timeout_scope.reschedule(loop.time())
-                has_running_thread = thread_jobs.are_running()
 
         handle = loop.call_later(deadline.delay, check)
         try:

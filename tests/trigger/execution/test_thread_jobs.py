@@ -98,6 +98,39 @@ def test_message_is_in_doubt_if_anyio_delays_the_cancellation_until_its_thread_e
     assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
 
 
+def test_message_is_retried_if_its_handler_times_out_before_anyio_gives_it_a_thread(jms):
+    limiters, ran = [], []
+
+    async def handle(delivery):
+        limiters.append(limiter := anyio.CapacityLimiter(1))
+        if delivery.attempt == 1:
+            await limiter.acquire_on_behalf_of("another call")
+        await anyio.to_thread.run_sync(ran.append, delivery.attempt, limiter=limiter)
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    wait_until(lambda: limiters and limiters[0].statistics().tasks_waiting)
+    jms.clock.advance(150)
+    wait_until(lambda: ran or jms.in_doubt)
+    assert (jms.in_doubt, ran) == ([], [2])
+
+
+def test_message_is_in_doubt_if_its_thread_starts_between_the_timeout_and_the_cancellation(jms, release, monkeypatch):
+    ran, deadlines, reschedule = [], [], asyncio.Timeout.reschedule
+    monkeypatch.setattr(asyncio.Timeout, "reschedule", lambda scope, when: (deadlines.append(when), reschedule(scope, when)))
+
+    async def handle(delivery):
+        ran.append(delivery.attempt)
+        deadlines.clear()
+        while not (any(deadlines) or release.is_set()):  # the task must be ready to run in every iteration
+            await asyncio.sleep(0)
+        await own_thread(lambda: release.wait(60))
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    wait_until(lambda: ran)
+    jms.clock.advance(101)
+    assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
+
+
 async def after_finished_jobs(job):
     await anyio.to_thread.run_sync(int)
     await wrapped(int)
