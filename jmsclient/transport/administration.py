@@ -19,9 +19,7 @@ from jmsclient.deprecated import forward_deprecated_names
 from jmsclient.destination import Destination, Queue, Topic, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
-
-if TYPE_CHECKING:
-    from jmsclient.transport.contract import Outcome
+from jmsclient.transport.outcomes import Outcome
 
 ExpirationPolicy = Literal["discard", "log", "redirect"]
 QuotaPolicy = Literal["fifo", "preemptive"]
