@@ -235,6 +235,24 @@ def test_only_a_correction_that_was_parked_during_the_run_outlasts_its_failure(o
         assert (orders.runs_of_key(), orders.parked()) == ([FAULTY, CORRECTED], [])
 
 
+@pytest.mark.parametrize("orders", ["sqlite", "sql", "fakeredis"], indirect=True)
+def test_message_that_was_parked_during_the_run_is_a_duplicate_of_its_success(orders):
+    worker, release = Worker(orders.url, history=orders.history), threading.Event()
+
+    @worker.trigger("in", name="orders", id_from="body.id", concurrency=2, in_progress="in_doubt")
+    def book(order: dict):
+        orders.runs.append(order)
+        release.wait(TIMEOUT)
+
+    with worker:
+        orders.connection.send("in", CORRECTED)
+        wait_until(lambda: orders.runs)
+        orders.connection.send("in", FAULTY)
+        wait_until(orders.parked)
+        release.set()
+    assert (orders.runs, orders.parked()) == ([CORRECTED], [])
+
+
 @pytest.mark.parametrize("orders", ["memory"], indirect=True)
 @pytest.mark.parametrize("on_error", ["dead_letter", "acknowledge"])
 def test_dead_lettered_correction_runs_once_when_it_is_requeued(orders, on_error):
