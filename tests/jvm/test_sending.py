@@ -408,6 +408,13 @@ def test_known_id_drops_only_its_own_message_with_a_warning(create_broker, caplo
     assert (broker.arrived, warnings(caplog)) == (["a", "c1", "d"], 2)
 
 
+def test_repeat_logs_no_warning_although_a_later_commit_with_its_id_was_unconfirmed_too(create_broker, caplog):
+    broker = create_broker()
+    broker.commit_faults = ["after", "before"]
+    in_doubt = [send(open_sender(broker)[1], [line(text, "unconfirmed twice")])[1] for text in ("a1", "a2", "a1")]
+    assert (in_doubt, broker.arrived, warnings(caplog)) == ([["a1"], ["a2"], []], ["a1"], 0)
+
+
 @pytest.mark.parametrize("fault", ["before", "after"])
 @pytest.mark.parametrize(("ids", "is_repeated"), [("ab", True), (["a", None], False), ([None, None], False)])
 def test_unconfirmed_send_is_repeated_only_if_each_message_has_an_id(create_broker, fault, ids, is_repeated):
