@@ -49,13 +49,15 @@ def test_claim_of_a_killed_worker_expires_after_the_lease_and_not_the_history_tt
     def book(delivery: Delivery) -> None:
         ran.append((delivery.delivery_count, delivery.attempt))
 
+    with open_history(redis_url) as history:  # before the worker starts, because its own claim has a new lease
+        lease_ends_at = time.monotonic() + history.lookup(trigger, uuid, source="uuid").lease_left
+
     with open_history(redis_url) as history, worker:
         counters = worker.triggers[trigger].pipeline.counters
         while True:
             # Read the counters before checking that the lease is still alive.
             seen = (list(ran), counters.duplicate, counters.completed, counters.parked)
-            entry = history.lookup(trigger, uuid, source="uuid")
-            if entry is None or not entry.lease_alive:
+            if time.monotonic() >= lease_ends_at:
                 break
             assert seen == ([], 0, 0, 0)
             time.sleep(0.05)
