@@ -93,9 +93,10 @@ def _waits_for_thread(coroutine: object) -> bool:
     The attributes of `self` count only in the innermost coroutine, because the threads of outer objects serve other purposes.
     """
     frames = list(_frames(coroutine))
-    if any((frame.f_globals.get("__name__"), frame.f_code.co_name) == ("anyio.to_thread", "run_sync") for frame in frames):
-        # AnyIO keeps its threads in a pool, out of sight of its frames. A call that waits for its limiter has no thread yet.
-        return all(frame.f_code.co_name != "acquire_on_behalf_of" for frame in frames)
+    # AnyIO keeps its threads in a pool, out of sight of its frames. A call that waits for its limiter has no thread yet.
+    in_anyio = any((frame.f_globals.get("__name__"), frame.f_code.co_name) == ("anyio.to_thread", "run_sync") for frame in frames)
+    if in_anyio and all(frame.f_code.co_name != "acquire_on_behalf_of" for frame in frames):
+        return True
     values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
     # Ignore the threads of jmsclient's own objects, which serve the connection and do no work for the handler.
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):

@@ -114,6 +114,42 @@ def test_message_is_retried_if_its_handler_times_out_before_anyio_gives_it_a_thr
     assert (jms.in_doubt, ran) == ([], [2])
 
 
+def test_message_is_in_doubt_if_its_own_thread_runs_while_it_waits_for_anyio(jms, release):
+    limiters, ran = [], []
+
+    async def handle(delivery):
+        ran.append(delivery.attempt)
+        thread = threading.Thread(target=release.wait, args=(60,))
+        thread.start()
+        limiters.append(limiter := anyio.CapacityLimiter(1))
+        await limiter.acquire_on_behalf_of("another call")
+        await anyio.to_thread.run_sync(thread.join, limiter=limiter)
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    wait_until(lambda: limiters and limiters[0].statistics().tasks_waiting)
+    jms.clock.advance(150)
+    wait_until(lambda: len(ran) > 1 or jms.in_doubt)
+    assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
+
+
+def test_message_is_retried_if_its_handler_times_out_in_another_function_called_run_sync(jms):
+    ran = []
+
+    async def run_sync():
+        await asyncio.Event().wait()
+
+    async def handle(delivery):
+        ran.append(delivery.attempt)
+        if delivery.attempt == 1:
+            await run_sync()
+
+    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    wait_until(lambda: ran)
+    jms.clock.advance(150)
+    wait_until(lambda: len(ran) > 1 or jms.in_doubt)
+    assert (jms.in_doubt, ran) == ([], [1, 2])
+
+
 def test_message_is_in_doubt_if_its_thread_starts_between_the_timeout_and_the_cancellation(jms, release, monkeypatch):
     ran, deadlines, reschedule = [], [], asyncio.Timeout.reschedule
     monkeypatch.setattr(asyncio.Timeout, "reschedule", lambda scope, when: (deadlines.append(when), reschedule(scope, when)))
