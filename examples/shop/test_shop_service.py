@@ -10,6 +10,7 @@ import fakeredis
 import pytest
 from shop_service import PAYMENTS, worker
 
+from jmsclient import AcknowledgeMode, connect
 from jmsclient.history import RedisHistory
 from jmsclient.testing import Jms
 
@@ -69,6 +70,15 @@ def test_the_resolver_decides_after_a_crash(
     jms.send("orders", ORDER)
     jms.settled()
     assert (printed.call_count, len(jms.in_doubt)) == (charges, parked)
+
+
+def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+    jms.send("prices", "tea 450", persistent=False)
+    with connect(jms.url) as connection:  # closes without an acknowledgement, like a crashed worker
+        assert connection.create_session(AcknowledgeMode.CLIENT).create_consumer("prices").receive(timeout=30)
+    jms.run(worker, history=history)
+    jms.settled()
+    assert (printed.call_count, len(jms.in_doubt)) == (1, 0)
 
 
 def stop_during_the_first_of_five(jms: Jms, history: RedisHistory, printed: Mock, queue: str) -> int:
