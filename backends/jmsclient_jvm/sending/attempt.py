@@ -13,9 +13,9 @@ from enum import Enum, auto
 
 from jmsclient.errors import ConnectionLostError
 from jmsclient.message import PlainContent
+from jmsclient.message.commit_groups import group_end
 from jmsclient.transport.contract import Receipt
 from jmsclient_jvm.codec.writer import SentHeaders
-from jmsclient_jvm.sending.duplicates import group_end
 from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 

@@ -13,13 +13,13 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError, SendError
 from jmsclient.message import PlainContent
-from jmsclient.message.commit_groups import GroupedContent
+from jmsclient.message.commit_groups import divide_single_group, group_end
 from jmsclient.transport.contract import Receipt
 from jmsclient.transport.sender import DuplicateIdError
 from jmsclient_jvm.errors import SendRefusedAtCommitError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
 from jmsclient_jvm.sending.base import BLOCKED_AFTER, CHECK_INTERVAL, JvmSender
-from jmsclient_jvm.sending.duplicates import before_repeated_id, group_end, log_drop, record_commit
+from jmsclient_jvm.sending.duplicates import before_repeated_id, log_drop, record_commit
 from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 
@@ -89,7 +89,7 @@ class CommittingSender(JvmSender):
 
     def _shrink(self, attempt: SendAttempt) -> None:
         self._context.congestion.shrink(self._destination.route, len(attempt.messages))
-        _divide_single_group(attempt.messages)
+        divide_single_group(attempt.messages)
 
     def _finish(
         self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None, *, is_partial: bool
@@ -104,7 +104,7 @@ class CommittingSender(JvmSender):
         except DuplicateIdError:
             if len(attempt.receipts) != 1:  # the rejection does not say which message is known
                 self._singles += count
-                _divide_single_group(attempt.messages)
+                divide_single_group(attempt.messages)
                 return []
             log_drop(self._destination, attempt.messages[0])
             return attempt.receipts
@@ -148,10 +148,3 @@ class CommittingSender(JvmSender):
         if gives_up and attempt.stop(LEFT):
             raise self._full_error()
         return False
-
-
-def _divide_single_group(messages: Sequence[PlainContent]) -> None:
-    """Let the messages of a failed attempt go out in parts, if they are one commit group."""
-    for content in messages if group_end(messages, 1) == len(messages) else ():
-        if isinstance(content, GroupedContent):
-            content.commit_group = None

@@ -12,20 +12,12 @@ from cachetools import LRUCache
 from jmsclient.destination import Destination, display_name
 from jmsclient.events import emit
 from jmsclient.message import PlainContent
-from jmsclient.message.commit_groups import commit_group
+from jmsclient.message.commit_groups import group_end
 from jmsclient.transport.capabilities import DUPLICATE_ID
 
 _lock = threading.Lock()
 _unconfirmed: LRUCache[tuple[str, object], Counter[int]] = LRUCache(maxsize=100_000)
 """The hashes of the bodies whose commit was not confirmed, by route and id. It outlives the connection that was lost."""
-
-
-def group_end(messages: Sequence[PlainContent], count: int) -> int:
-    """Return the least count from `count` on that divides no commit group."""
-    group = commit_group(messages[count - 1])
-    while group and count < len(messages) and commit_group(messages[count]) == group:
-        count += 1
-    return count
 
 
 def before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainContent]:

@@ -12,6 +12,7 @@ from jmsclient.errors import (
     RequestTimeoutError,
     ResourceAllocationError,
     SendError,
+    TransactionRolledBackError,
     UnsupportedFeatureError,
 )
 
@@ -33,6 +34,11 @@ def is_permanent(error: BaseException) -> bool:
     if not isinstance(error, JmsClientError):
         return True
     return _caused_by(error, ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)
+
+
+def is_known_id(error: BaseException) -> bool:
+    """Return whether Artemis refused a commit for a known `_AMQ_DUPL_ID`. Over AMQP, only the error's text shows that."""
+    return isinstance(error.__cause__, TransactionRolledBackError) and "Duplicate message detected" in str(error.__cause__)
 
 
 def is_unclassified(error: BaseException) -> bool:

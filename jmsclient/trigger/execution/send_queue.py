@@ -19,10 +19,11 @@ from jmsclient.concurrency.backoff import next_delay
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import JmsClientError, RequestTimeoutError, SendError
 from jmsclient.events import emit
-from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
+from jmsclient.jms.sending.send_errors import is_backpressure, is_known_id, is_outage, is_permanent
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
+from jmsclient.message.commit_groups import divide_single_group
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary
@@ -394,12 +395,14 @@ class SendQueue:
             _give_up(publication, SendInDoubtError, error)
         elif publication.withdrawn:
             _give_up(publication, SendWithdrawnError, error)
-        elif permanent and shared:
+        elif shared and (permanent or is_known_id(error)):
             publication.one_at_a_time = True
         elif permanent:
             _refuse(publication, publication.attempted[0].token, error)
         elif self._refused_too_long(publication, error):
             _give_up(publication, SendInDoubtError, error)
+        elif is_known_id(error):  # outside a transaction, the broker drops only the messages with that id
+            divide_single_group([message.content for message in publication.attempted])
         return publication.on_done is not None
 
     def _refused_too_long(self, publication: Publication, error: JmsClientError) -> bool:

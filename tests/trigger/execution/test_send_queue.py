@@ -1,0 +1,73 @@
+"""Tests that a known `_AMQ_DUPL_ID`, which fails a whole transaction over AMQP, holds up or loses no other message of a batch."""
+
+from queue import SimpleQueue
+from types import SimpleNamespace
+
+import pytest
+
+from jmsclient.clock import SystemClock
+from jmsclient.destination import parse_destination
+from jmsclient.errors import ResourceAllocationError, SendError, TransactionRolledBackError
+from jmsclient.transport.capabilities import DUPLICATE_ID
+from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication
+from tests.support.fake_jms_sends import line
+
+OUT = parse_destination("out")
+KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate message detected - message will not be routed.)")
+
+
+def send_calls(calls, faults=()):
+    """Send each call's words in one batch, with their first letters as ids. The broker knows `k`. Return the words that arrived."""
+    known, arrived, faults, threads, done = {"k"}, [], list(faults), SimpleQueue(), []
+
+    def send(destination, contents, deadline, terms):
+        ids = [content.properties()[DUPLICATE_ID] for content in contents]
+        if faults or (terms.atomic and known.intersection(ids)):
+            raise SendError("out: failed", unsent=[content.message_id for content in contents]) from (faults or [KNOWN]).pop()
+        for content, duplicate_id in zip(contents, ids, strict=True):
+            if duplicate_id not in known:
+                arrived.append(content.body())
+            known.update(() if terms.atomic else duplicate_id)
+        known.update(ids)
+
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.ATOMIC)
+    publications = [
+        Publication([OutgoingMessage(order, OUT, line(word, word[0], word)) for order in call.split("|") for word in order.split()])
+        for call in calls
+    ]
+    queue.submit(publications, done.append)
+    threads.get_nowait()()
+    assert [publication.error for publication in done] == [None] * len(calls)
+    return " ".join(sorted(arrived))
+
+
+@pytest.fixture(autouse=True)
+def give_up_soon(monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.execution.send_queue.REFUSAL_TIMEOUT", 5.0)
+
+
+@pytest.mark.parametrize(
+    ("calls", "arrived"),
+    [
+        (["k1 k2 k3"], ""),
+        (["a1 a2", "k1 k2", "b1 b2"], "a1 a2 b1 b2"),
+        (["a1", "k1 k2", "b1 b2"], "a1 b1 b2"),
+        (["a1 a2", "k1", "b1 b2"], "a1 a2 b1 b2"),
+        (["a1 a2|k1 k2|b1 b2"], "a1 a2 b1 b2"),
+        (["a1 a2 k1 k2 b1 b2"], "a1 a2 b1 b2"),
+        (["a1 a2 k1"], "a1 a2"),
+        (["k1 a1 k2"], "a1"),
+    ],
+    ids=str,
+)
+def test_known_id_drops_only_its_own_messages(calls, arrived):
+    assert send_calls(calls) == arrived
+
+
+@pytest.mark.parametrize(
+    "fault", [TransactionRolledBackError("the connection was lost before the commit"), ResourceAllocationError("full")], ids=str
+)
+def test_messages_with_one_id_still_share_a_commit_after_another_failure(fault):
+    assert send_calls(["a1 a2 a3"], [fault, fault]) == "a1 a2 a3"
