@@ -15,13 +15,17 @@ from tests.support.fake_jms_sends import line
 
 OUT = parse_destination("out")
 KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate message detected - message will not be routed.)")
+LOST = TransactionRolledBackError("the connection was lost before the commit")
 
 
-def send_calls(calls, faults=()):
+def send_calls(calls, faults=(), attempts=None):
     """Send each call's words in one batch, with their first letters as ids. The broker knows `k`. Return the words that arrived."""
     known, arrived, faults, threads, done = {"k"}, [], list(faults), SimpleQueue(), []
+    attempts = [] if attempts is None else attempts
 
     def send(destination, contents, deadline, terms):
+        attempts.append(" ".join(content.body() for content in contents))
+        assert len(attempts) < 12, "the queue makes no progress"
         ids = [content.properties()[DUPLICATE_ID] for content in contents]
         if faults or (terms.atomic and known.intersection(ids)):
             raise SendError("out: failed", unsent=[content.message_id for content in contents]) from (faults or [KNOWN]).pop()
@@ -67,7 +71,17 @@ def test_known_id_drops_only_its_own_messages(calls, arrived):
 
 
 @pytest.mark.parametrize(
-    "fault", [TransactionRolledBackError("the connection was lost before the commit"), ResourceAllocationError("full")], ids=str
+    "fault", [LOST, ResourceAllocationError("full"), ResourceAllocationError("'Duplicate message detected' is full")], ids=str
 )
 def test_messages_with_one_id_still_share_a_commit_after_another_failure(fault):
     assert send_calls(["a1 a2 a3"], [fault, fault]) == "a1 a2 a3"
+
+
+def test_calls_still_share_a_batch_after_another_failure():
+    attempts = []
+    send_calls(["a1", "b1"], [LOST], attempts)
+    assert attempts == ["a1 b1", "a1 b1"]
+
+
+def test_refused_message_without_a_group_is_retried():
+    assert send_calls(["a1"], [KNOWN]) == "a1"
