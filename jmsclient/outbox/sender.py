@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from jmsclient.history.outbox import Row
 from jmsclient.jms.sending.send_errors import is_backpressure, is_outage, is_permanent
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.message import PlainContent
-from jmsclient.message.commit_groups import commit_group
+from jmsclient.message.commit_groups import GroupedContent, commit_group
 from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary, dropping_late_replies
@@ -25,6 +26,8 @@ MAX_OVERRUN = 1.5
 CAPACITY_TIMEOUT = 0.5
 REQUEST_TIMEOUT = 5.0
 CONFIRM_TIMEOUT = 30.0
+MAX_SLOW_ATTEMPTS = 3
+"""The number of slow, failed attempts after which a commit group stays divided. An attempt may leave no time to send its parts."""
 
 
 @dataclass(slots=True)
@@ -47,6 +50,8 @@ class BatchSender:
         self._clock = clock
         self._refused_since: dict[str, float] = {}
         """The time since which each temporary destination has refused its messages without a known reason."""
+        self._slow_groups: deque[str] = deque(maxlen=1000)
+        """The commit groups that a sender has divided, once for each slow attempt. Their rows still name the group."""
 
     def send(self, queue: str, rows: Sequence[Row]) -> BatchResult:
         """Send rows in order, and return the outcome.
@@ -73,6 +78,7 @@ class BatchSender:
     def _send_group(self, destination: str, rows: Sequence[Row], result: BatchResult, deadline: float) -> None:
         session = sender = None
         contents: list[PlainContent] = []
+        groups: dict[str, GroupedContent] = {}
         try:
             target, free_by = parse_destination(destination), self._clock.deadline(CAPACITY_TIMEOUT)
             with (
@@ -81,6 +87,7 @@ class BatchSender:
             ):
                 sender, now = session.senders.sender(target, REQUEST_TIMEOUT), self._clock.wall()
                 contents = [from_record(envelope, now) for _, _, envelope in rows]
+                groups = self._keep_divisions(contents)
                 if session.connection.capabilities.assigns_message_ids:
                     for content in contents:
                         keep_identity(content)
@@ -88,6 +95,8 @@ class BatchSender:
                 session.inner.keeps_waiting = lambda *_: self._clock.monotonic() < deadline + MAX_OVERRUN
                 sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
+            if groups and self._clock.remaining(free_by) == 0:
+                self._slow_groups += [name for name, content in groups.items() if content.commit_group is None]
             confirmed_ids = set(error.confirmed) if isinstance(error, SendError) else ()
             confirmed = {row[0] for row, content in zip(rows, contents, strict=False) if content.message_id in confirmed_ids}
             result.sent += confirmed
@@ -108,6 +117,17 @@ class BatchSender:
                 self._send_group(destination, unconfirmed[middle:], result, deadline)
         else:
             result.sent += [row[0] for row in rows]
+
+    def _keep_divisions(self, contents: Sequence[PlainContent]) -> dict[str, GroupedContent]:
+        """Divide the commit groups that were too slow too often. Return a message of each other group, by the group's name."""
+        groups = {}
+        for content in contents:
+            if isinstance(content, GroupedContent) and (name := content.commit_group):
+                if self._slow_groups.count(name) < MAX_SLOW_ATTEMPTS:
+                    groups[name] = content
+                else:
+                    content.commit_group = None
+        return groups
 
     def _refused_too_long(self, destination: str, error: JmsClientError) -> bool:
         if not concerns_temporary(error) or is_outage(error) or is_backpressure(error):

@@ -521,6 +521,42 @@ def test_call_that_has_to_be_divided_warns_of_each_lost_message(create_broker, c
 
 
 @each_route
+@pytest.mark.parametrize(
+    ("product", "latency", "room", "count", "arrivals"),
+    [("classic", 0.3, 99, 12, 12), ("classic", 0.3, 4, 8, 8), ("classic", 0.02, 999, 200, 200), ("artemis", 0.3, 2, 3, 1)],
+)
+def test_call_that_is_too_slow_for_one_commit_is_divided(create_broker, caplog, route, product, latency, room, count, arrivals):
+    broker, texts = create_broker(product, latency=latency, room=room), [f"a{number}" for number in range(count)]
+
+    def consume():
+        while len(broker.arrived) <= arrivals:
+            broker.timeline.pause(0.2)
+            broker.room = len(broker.arrived) + room
+
+    broker.timeline.thread(consume).start()
+    route(broker).run(call(" ".join([*texts, "Z"])))
+    assert (broker.arrived, warnings(caplog)) == ([*texts[:arrivals], "Z"], count - arrivals)
+
+
+def test_relay_gets_past_a_known_id_on_a_slow_connection(create_broker, caplog):
+    broker = create_broker(latency=1.0)
+    broker.known_ids.add("a")
+    Relay(broker).run(call("a1 a2 a3 a4 a5"), call("Z"))
+    assert (broker.arrived, warnings(caplog)) == (["Z"], 5)
+
+
+@pytest.mark.parametrize(("rounds", "latency"), [(2, 0.6), (10, 0.001)], ids=["few slow rounds", "many quick rounds"])
+def test_relay_keeps_a_call_whole_while_its_queue_refuses_it(create_broker, rounds, latency):
+    broker = create_broker(room=0, refuses=True, latency=latency)
+    relay = Relay(broker)
+    relay.store(call("a1 a2 a3"))
+    assert not any(relay.send_batch().sent for _ in range(rounds))
+    broker.room, broker.latency = 3, 0.001
+    relay.run()
+    assert broker.arrived == ["a1", "a2", "a3"]
+
+
+@each_route
 def test_earlier_congestion_divides_no_call_that_fits(create_broker, route):
     broker = create_broker()
     broker.context.congestion.shrink(OUT.route, 2)
