@@ -23,7 +23,7 @@ from jmsclient.jms.sending.send_errors import is_backpressure, is_known_id, is_o
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.message import PlainContent
-from jmsclient.message.commit_groups import divide_single_group
+from jmsclient.message.commit_groups import commit_group, divide_single_group
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.replies import TEMPORARY_REFUSAL_TIMEOUT, concerns_temporary
@@ -271,8 +271,8 @@ class SendQueue:
 
         Return whether their limits have to be checked first.
         """
-        has_repeat = any(publication.repeat for publication in backlog.waiting)
-        count = 1 if has_repeat or backlog.waiting[0].one_at_a_time else len(backlog.waiting)
+        alone = any(publication.repeat or publication.one_at_a_time for publication in backlog.waiting)
+        count = 1 if alone else len(backlog.waiting)
         backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
         needs_check = False
         for publication in backlog.sending:
@@ -395,7 +395,7 @@ class SendQueue:
             _give_up(publication, SendInDoubtError, error)
         elif publication.withdrawn:
             _give_up(publication, SendWithdrawnError, error)
-        elif shared and (permanent or is_known_id(error)):
+        elif shared and (permanent or any(commit_group(message.content) for message in publication.attempted)):
             publication.one_at_a_time = True
         elif permanent:
             _refuse(publication, publication.attempted[0].token, error)

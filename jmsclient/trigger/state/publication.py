@@ -127,6 +127,7 @@ class Publication:
     """Whether each attempt sends only the outgoing messages of one received message.
 
     This is set after the broker has refused a combined attempt, to find the message that caused the refusal.
+    A failed commit group sets it too, because a retry cannot shrink a group, and several may never fit a queue together.
     """
     refused_at: float | None = None
     attempted: list[OutgoingMessage]

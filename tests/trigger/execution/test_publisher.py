@@ -5,13 +5,19 @@ TR-71).
 import json
 import sqlite3
 import uuid
+from dataclasses import replace
 
 import pytest
 
 from jmsclient import Delivery, Message, Status, Worker, connect, errors
 from jmsclient.errors import SendError
 from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.jms.sending.sender_cache import SenderCache
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.session import ScriptedSession
+from jmsclient.testing.scripted.transport import ScriptedTransport
+from jmsclient.transport.endpoint import Peer
 from jmsclient.transport.replies import note_temporary
 from jmsclient.trigger.execution import send_queue
 from tests.support.trigger.publishing import (
@@ -73,6 +79,32 @@ def test_order_of_each_key_is_kept_when_the_broker_accepts_only_part_of_a_send(s
     numbers = [int(body[1:]) for body in shop.bodies("bad")]
     for key in range(3):
         assert [n for n in numbers if n % 3 == key] == sorted(2 * [*range(key, 12, 3)])
+
+
+@pytest.mark.parametrize(("product", "sizes"), [("ActiveMQ", [3, 1, 2]), ("apache-activemq-artemis", [3, 3, 3])])
+def test_messages_with_one_duplicate_id_stay_in_one_transaction_only_on_artemis(monkeypatch, product, sizes):
+    attempts, send = [], SenderCache.send
+
+    def refuse_twice(sender, destination, contents, deadline=None):
+        attempts.append(len(contents))
+        if len(contents) == 3 and len(attempts) < 3:
+            raise errors.ResourceAllocationError("full")
+        send(sender, destination, contents, deadline)
+
+    monkeypatch.setattr(SenderCache, "send", refuse_twice)
+    monkeypatch.setattr(ScriptedTransport, "peer", Peer(product=product, version="1"))
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=True, refusal_ends_send=False)) as backend:
+        worker = Worker(backend.url, history="memory:")
+
+        @worker.trigger(Q)
+        def split(order: str, delivery: Delivery):
+            for text in order:
+                delivery.send("lines", text, properties={"_AMQ_DUPL_ID": order})
+
+        backend.deliver(Q, "abc")
+        with worker:
+            wait_until(lambda: worker.triggers[Q].counters["completed"])
+        assert (attempts, [content.body() for content in backend.waiting("lines")]) == (sizes, list("abc"))
 
 
 def test_blocked_destinations_do_not_block_other_destinations(shop):

@@ -18,7 +18,7 @@ KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate
 LOST = TransactionRolledBackError("the connection was lost before the commit")
 
 
-def send_calls(calls, faults=(), attempts=None):
+def send_calls(calls, faults=(), attempts=None, room=100):
     """Send each call's words in one batch, with their first letters as ids. The broker knows `k`. Return the words that arrived."""
     known, arrived, faults, threads, done = {"k"}, [], list(faults), SimpleQueue(), []
     attempts = [] if attempts is None else attempts
@@ -27,6 +27,8 @@ def send_calls(calls, faults=(), attempts=None):
         attempts.append(" ".join(content.body() for content in contents))
         assert len(attempts) < 12, "the queue makes no progress"
         ids = [content.properties()[DUPLICATE_ID] for content in contents]
+        if len(contents) > room:
+            raise ResourceAllocationError("full")
         if faults or (terms.atomic and known.intersection(ids)):
             raise SendError("out: failed", unsent=[content.message_id for content in contents]) from (faults or [KNOWN]).pop()
         for content, duplicate_id in zip(contents, ids, strict=True):
@@ -85,3 +87,10 @@ def test_calls_still_share_a_batch_after_another_failure():
 
 def test_refused_message_without_a_group_is_retried():
     assert send_calls(["a1"], [KNOWN]) == "a1"
+
+
+@pytest.mark.parametrize(
+    "calls", [["a1 a2", "b1 b2", "c1 c2"], ["a1", "b1 b2", "c1 c2"], ["a1 a2|b1 b2|c1 c2"], ["a1 a2 b1 b2 c1 c2"]], ids=str
+)
+def test_groups_that_do_not_fit_a_queue_together_arrive_in_turn(calls):
+    assert send_calls(calls, room=2) == " ".join(calls).replace("|", " ")
