@@ -17,6 +17,7 @@ from jmsclient.errors import (
     TransactionInDoubtError,
     TransactionRolledBackError,
 )
+from jmsclient.message.commit_groups import commit_group, divide_single_group
 from jmsclient.outbox.sender import BatchSender
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.sender import UnsafeRepeatError
@@ -554,6 +555,34 @@ def test_relay_keeps_a_call_whole_while_its_queue_refuses_it(create_broker, roun
     broker.room, broker.latency = 3, 0.001
     relay.run()
     assert broker.arrived == ["a1", "a2", "a3"]
+
+
+@pytest.mark.parametrize(("divides", "grouped"), [(True, [4, 4, 4, 0, 0]), (False, [4, 4, 4, 4, 4])])
+def test_relay_gives_up_each_group_after_three_slow_attempts_that_divided_it(create_broker, divides, grouped):
+    relay, attempts = Relay(create_broker()), []
+
+    def fail_slowly(contents, **_):
+        attempts.append(sum(commit_group(content) is not None for content in contents))
+        if divides:
+            divide_single_group(contents[:2])
+            divide_single_group(contents[2:4])
+        relay.broker.timeline.pause(0.6)
+        raise ResourceAllocationError("full")
+
+    relay.borrow()
+    relay.session.senders.sender = lambda *_: SimpleNamespace(send=fail_slowly)
+    relay.store(call("a1 a2 b1 b2 Z"))
+    for _ in grouped:
+        relay.send_batch()
+    assert attempts == grouped
+
+
+def test_relay_refuses_a_row_with_an_invalid_destination(create_broker):
+    relay = Relay(create_broker())
+    relay.ready = lambda deadline: None
+    relay.store(call("A"))
+    result = relay.sender.send("queue:///", relay.rows)
+    assert (result.sent, list(result.refused)) == ([], [0])
 
 
 @each_route

@@ -81,8 +81,16 @@ def test_order_of_each_key_is_kept_when_the_broker_accepts_only_part_of_a_send(s
         assert [n for n in numbers if n % 3 == key] == sorted(2 * [*range(key, 12, 3)])
 
 
-@pytest.mark.parametrize(("product", "sizes"), [("ActiveMQ", [3, 1, 2]), ("apache-activemq-artemis", [3, 3, 3])])
-def test_messages_with_one_duplicate_id_stay_in_one_transaction_only_on_artemis(monkeypatch, product, sizes):
+@pytest.mark.parametrize(
+    ("product", "is_java", "sizes"),
+    [
+        ("ActiveMQ", False, [3, 1, 2]),
+        ("apache-activemq-artemis", False, [3, 3, 3]),
+        ("Apache Artemis", False, [3, 3, 3]),
+        ("ActiveMQ", True, [3, 3, 3]),  # a Java sender divides a group by itself, whatever the product's name
+    ],
+)
+def test_messages_with_one_duplicate_id_stay_in_one_transaction_only_on_artemis(monkeypatch, product, is_java, sizes):
     attempts, send = [], SenderCache.send
 
     def refuse_twice(sender, destination, contents, deadline=None):
@@ -93,7 +101,7 @@ def test_messages_with_one_duplicate_id_stay_in_one_transaction_only_on_artemis(
 
     monkeypatch.setattr(SenderCache, "send", refuse_twice)
     monkeypatch.setattr(ScriptedTransport, "peer", Peer(product=product, version="1"))
-    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=True, refusal_ends_send=False)) as backend:
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=True, refusal_ends_send=is_java)) as backend:
         worker = Worker(backend.url, history="memory:")
 
         @worker.trigger(Q)

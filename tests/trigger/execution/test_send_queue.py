@@ -16,6 +16,7 @@ from tests.support.fake_jms_sends import line
 OUT = parse_destination("out")
 KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate message detected - message will not be routed.)")
 LOST = TransactionRolledBackError("the connection was lost before the commit")
+UNCONFIRMED = object()
 
 
 def send_calls(calls, faults=(), attempts=None, room=100):
@@ -29,6 +30,10 @@ def send_calls(calls, faults=(), attempts=None, room=100):
         ids = [content.properties()[DUPLICATE_ID] for content in contents]
         if len(contents) > room:
             raise ResourceAllocationError("full")
+        if faults == [UNCONFIRMED]:
+            faults.clear()
+            terms.duplicate_cache = "broker"
+            raise SendError("out: no confirmation", in_doubt=[content.message_id for content in contents])
         if faults or (terms.atomic and known.intersection(ids)):
             raise SendError("out: failed", unsent=[content.message_id for content in contents]) from (faults or [KNOWN]).pop()
         for content, duplicate_id in zip(contents, ids, strict=True):
@@ -83,6 +88,18 @@ def test_calls_still_share_a_batch_after_another_failure():
     attempts = []
     send_calls(["a1", "b1"], [LOST], attempts)
     assert attempts == ["a1 b1", "a1 b1"]
+
+
+def test_call_with_a_failed_group_is_retried_alone_although_it_has_other_messages():
+    attempts = []
+    assert send_calls(["a1 b1 b2", "c1"], [LOST], attempts) == "a1 b1 b2 c1"
+    assert attempts[:2] == ["a1 b1 b2 c1", "a1"]
+
+
+def test_unconfirmed_calls_are_repeated_in_turn():
+    attempts = []
+    send_calls(["a1", "b1"], [UNCONFIRMED], attempts)
+    assert attempts == ["a1 b1", "a1", "b1"]
 
 
 def test_refused_message_without_a_group_is_retried():
