@@ -24,7 +24,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message, PlainContent
-from jmsclient.message.commit_groups import divide_single_group
+from jmsclient.message.commit_groups import commit_group, divide_single_group
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Sender
 from jmsclient.transport.replies import concerns_temporary, dropping_late_replies, reply_destination
@@ -270,7 +270,7 @@ class Publisher:
     def _send(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None, terms: SendTerms) -> None:
         self._transport.any_connected(deadline)  # the transport reports an outage, so it does not count as a stalled destination
         sessions, atomic = self._resources.sessions, terms.atomic
-        if atomic and "artemis" not in self._transport.peer.product.lower():
+        if atomic and commit_group(contents[0]) and "artemis" not in self._transport.peer.product.lower():
             divide_single_group(contents)  # other brokers ignore the id, so a retry may send fewer messages
         with self.watch.attempt(destination.address), sessions.borrow(self, destination, deadline, transacted=atomic) as session:
             session.inner.keeps_waiting, session.inner.required_cache = terms.keeps_waiting, terms.required_cache

@@ -271,8 +271,8 @@ class SendQueue:
 
         Return whether their limits have to be checked first.
         """
-        alone = any(publication.repeat or publication.one_at_a_time for publication in backlog.waiting)
-        count = 1 if alone else len(backlog.waiting)
+        has_repeat = any(publication.repeat for publication in backlog.waiting)
+        count = 1 if has_repeat or backlog.waiting[0].one_at_a_time else len(backlog.waiting)
         backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
         needs_check = False
         for publication in backlog.sending:
@@ -352,6 +352,7 @@ class SendQueue:
         """Apply the result of a send attempt. Return whether a temporary error forces a retry to this destination."""
         batch, backlog.sending = backlog.sending, []
         confirmed, in_doubt = (set(error.confirmed), set(error.in_doubt)) if isinstance(error, SendError) else (set(), set())
+        group_failed = error is not None and any(commit_group(message.content) for each in batch for message in each.attempted)
         to_retry = []
         for publication in batch:
             if publication.on_done is None:  # `withdraw(force=True)` has already ended this publication
@@ -364,6 +365,7 @@ class SendQueue:
             if doubtful and not publication.repeatable:
                 publication.repeat = self._plan_repeat(publication, doubtful, cache)
             shared = len(batch) > 1 or publication.attempted[0].token != publication.attempted[-1].token
+            publication.one_at_a_time |= shared and group_failed
             if not self._retry_or_finish(publication, error, in_doubt=bool(doubtful), shared=shared):
                 continue
             if publication.parts[0].destination.route == backlog.destination.route:
@@ -395,13 +397,13 @@ class SendQueue:
             _give_up(publication, SendInDoubtError, error)
         elif publication.withdrawn:
             _give_up(publication, SendWithdrawnError, error)
-        elif shared and (permanent or any(commit_group(message.content) for message in publication.attempted)):
+        elif permanent and shared:
             publication.one_at_a_time = True
         elif permanent:
             _refuse(publication, publication.attempted[0].token, error)
         elif self._refused_too_long(publication, error):
             _give_up(publication, SendInDoubtError, error)
-        elif is_known_id(error):  # outside a transaction, the broker drops only the messages with that id
+        elif is_known_id(error) and not shared:  # outside a transaction, the broker drops only the messages with that id
             divide_single_group([message.content for message in publication.attempted])
         return publication.on_done is not None
 

@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient.clock import SystemClock
 from jmsclient.destination import parse_destination
-from jmsclient.errors import ResourceAllocationError, SendError, TransactionRolledBackError
+from jmsclient.errors import MessageTooLargeError, ResourceAllocationError, SendError, TransactionRolledBackError
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication
@@ -111,3 +111,24 @@ def test_refused_message_without_a_group_is_retried():
 )
 def test_groups_that_do_not_fit_a_queue_together_arrive_in_turn(calls):
     assert send_calls(calls, room=2) == " ".join(calls).replace("|", " ")
+
+
+def test_call_with_a_permanent_refusal_does_not_end_the_batching_of_calls_ahead():
+    attempts, threads = [], SimpleQueue()
+
+    def submit(*calls):
+        publications = [Publication([OutgoingMessage(word, OUT, line(word)) for word in call.split()]) for call in calls]
+        queue.submit(publications, lambda publication: None)
+
+    def send(destination, contents, deadline, terms):
+        attempts.append(" ".join(content.body() for content in contents))
+        if len(attempts) == 1:
+            submit("b", "c")
+        if "large" in attempts[-1]:
+            raise MessageTooLargeError("too large")
+
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
+    submit("large a1 a2")
+    threads.get_nowait()()
+    assert attempts == ["large a1 a2", "large", "a1", "b c a2"]
