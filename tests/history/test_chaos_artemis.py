@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -200,7 +201,8 @@ def test_twenty_minute_clock_skew_causes_no_duplicates(artemis_url: str, redis_u
     clock_offsets = (0.0, CLOCK_AHEAD, 0.0, -CLOCK_AHEAD)
     outcome = run_chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, clock_offsets=clock_offsets)
     assert_each_ran_once_or_is_in_doubt(outcome)
-    times = [json.loads(line)["time"] for line in (tmp_path / "journal.jsonl").read_text(encoding="utf-8").splitlines()]
+    lines = (tmp_path / "journal.jsonl").read_text(encoding="utf-8").splitlines()
+    times = [float(match[1]) for line in lines if (match := re.match(r'{"time": ([\d.]+),', line))]  # a line can be empty or cut
     assert max(times) - min(times) > 2 * CLOCK_AHEAD, "the workers' clocks were that far apart"
 
 
