@@ -13,13 +13,13 @@ VENV := .venv
 BIN := $(VENV)/bin
 
 # Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
-# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only the Java extras and a history's driver, which `dev` includes.
+# the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only its own extra and a history's driver, which `dev` includes.
 STAMP := $(VENV)/.installed
 QUICK_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-test)
 DEMO_STAMP := $(firstword $(wildcard $(QUICK_STAMP)) $(VENV)/.installed-library)
 JVM_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-jvm)
 HISTORIES_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-histories)
-$(VENV)/.installed-jvm: EXTRAS := [java-objects,jvm]
+$(VENV)/.installed-jvm: EXTRAS := [acceptance]
 $(VENV)/.installed-histories: EXTRAS := [mysql,postgresql,redis]
 $(VENV)/.installed: EXTRAS := [dev]
 $(VENV)/.installed-test: EXTRAS := [test]
