@@ -419,6 +419,8 @@ class Backend(ABC):
 
     schemes: Sequence[str] = ()
     """The URL schemes that the backend serves."""
+    reconnect_by_default: bool = True
+    """Whether the core replaces a lost connection if the URL has no reconnect parameters."""
     clock: Clock | None = None
     """A test clock that the connection uses in place of the system clock, or None."""
 

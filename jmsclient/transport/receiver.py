@@ -230,7 +230,9 @@ class Receiver(ABC):
     It is set once the receiver is open, like `error_destination` and `redelivery_delay`.
     """
     error_destination: Destination | None = None
-    """The destination's dead letter queue, or None if unknown."""
+    """The destination's dead letter queue. None means that it is unknown, and a trigger then uses `Transport.error_destination`."""
+    lacks_error_destination = False
+    """Whether the destination is known to have no dead letter queue, so that `Transport.error_destination` does not apply."""
     redelivery_delay = 0.0
     """The destination's minimum redelivery delay in seconds, if known."""
     may_drop_released = False

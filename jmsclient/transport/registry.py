@@ -87,9 +87,9 @@ def find_backend(scheme: str) -> Backend:
         raise ConfigurationError("the failover URL has an entry with an unknown scheme; write a comma in a password as %2C")
     installed = {entry_point.name: entry_point for entry_point in entry_points(group=_ENTRY_POINT_GROUP)}
     name = _BACKEND_BY_NETWORK_SCHEME.get(scheme, scheme)
-    if name in installed:
+    if entry_point := installed.get(name) or installed.get(scheme):
         try:
-            backend: Backend = installed[name].load()()
+            backend: Backend = entry_point.load()()
         except ImportError as error:
             raise ConfigurationError(f"the backend for {scheme}: cannot be imported ({error}); reinstall its package") from error
         for candidate in (scheme, *backend.schemes):
@@ -181,8 +181,8 @@ def parse_failover_urls(
 ) -> FailoverUrls:
     """Parse a single URL or `failover:(url,url)?parameters`. The arguments are the same as for `parse_url`.
 
-    A network URL reconnects unless it has `reconnect=no`. An `embedded:` URL reconnects only inside a failover URL or with
-    `reconnect=yes`.
+    A URL reconnects unless it has `reconnect=no`. If the backend turns `reconnect_by_default` off, as `embedded:` does, its URL
+    reconnects only inside a failover URL or with `reconnect=yes`.
     """
 
     def parse_endpoint(text: str) -> Endpoint:
@@ -228,7 +228,7 @@ def single_broker(endpoint: Endpoint) -> FailoverUrls:
 
     `artemis://one,two` and `openwire://one,two` get an endpoint for each host.
     """
-    policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=endpoint.scheme in _BACKEND_BY_NETWORK_SCHEME)
+    policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=_reconnects_by_default(endpoint.scheme))
     if any(name in endpoint.parameters for name in RECONNECT_PARAMETERS):
         rest = {name: value for name, value in endpoint.parameters.items() if name not in RECONNECT_PARAMETERS}
         endpoint = replace(endpoint, parameters=rest)
@@ -236,6 +236,15 @@ def single_broker(endpoint: Endpoint) -> FailoverUrls:
         hosts = endpoint.address.removeprefix("//").split(",")
         return FailoverUrls(endpoints=tuple(replace(endpoint, address=f"//{host}") for host in hosts), policy=policy)
     return FailoverUrls(endpoints=(endpoint,), policy=policy)
+
+
+def _reconnects_by_default(scheme: str) -> bool:
+    if scheme not in _registered and _BACKEND_BY_NETWORK_SCHEME.get(scheme) in ("amqp", "jvm"):
+        return True  # spares the import of a large backend to a process that only parses the URL
+    try:
+        return find_backend(scheme).reconnect_by_default
+    except ConfigurationError:  # connecting reports the missing backend
+        return True
 
 
 def uses_java(urls: FailoverUrls) -> bool:

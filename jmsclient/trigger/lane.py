@@ -163,13 +163,14 @@ class Lane:
             stuck_calls=lane_group.stuck_calls,
             shared_calls=lane_group.history_calls if plan.pool_role else None,
         )
+        default_error_destination = None if receiver.lacks_error_destination else transport.error_destination
         source = MessageSource(
             transport=transport,
             session=self._session,
             transaction=self._transaction,
             one_per_commit=plan.one_per_commit,
             unseen=unseen,
-            error_destination=receiver.error_destination,
+            error_destination=receiver.error_destination or default_error_destination,
             idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,

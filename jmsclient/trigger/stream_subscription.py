@@ -131,6 +131,7 @@ class StreamSubscription(Receiver):
             self._is_closed = True
             return probe
         self.default_read_ahead, self.error_destination = probe.default_read_ahead, probe.error_destination
+        self.lacks_error_destination = probe.lacks_error_destination
         probe.close(deadline)
         if not self._declaration.durable:
             self._emit("stream_position_unsaved", "loses its position at a restart; use a durable history", logging.WARNING)

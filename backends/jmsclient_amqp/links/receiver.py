@@ -116,6 +116,7 @@ class AmqpReceiver(Receiver):
         """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_receiver`."""
         dead_letters = self._product.dead_letters
         self.error_destination = None if dead_letters is None else Queue(dead_letters)
+        self.lacks_error_destination = dead_letters is None and source is None
         if source is not None:
             self.link.address, self.error_destination = source.address, source.dead_letters
             self.may_drop_released, self.hold_limit = source.may_drop_released, source.hold_limit

@@ -71,6 +71,7 @@ class RemoteReceiver(Receiver):
             raise
         self.default_read_ahead = opened["default_read_ahead"]
         self.error_destination = opened["error_destination"]
+        self.lacks_error_destination = self.error_destination is None
         self.redelivery_delay = opened["redelivery_delay"]
 
     def request(self, count: int) -> None:

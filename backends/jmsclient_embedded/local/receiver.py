@@ -60,6 +60,7 @@ class EmbeddedReceiver(Receiver):
         self.default_read_ahead = settings.default_read_ahead
         self.redelivery_delay = max(0.0, settings.redelivery_delay)
         self.error_destination = None if settings.error_destination is None else Queue(settings.error_destination)
+        self.lacks_error_destination = self.error_destination is None
         if spec.kind in DURABLE_KINDS:
             broker.flush(deadline)
 

@@ -93,6 +93,7 @@ class ReconnectingReceiver(Receiver):
         self.backoff.opened(self._session.transport.clock.monotonic())
         self.default_read_ahead = inner.default_read_ahead
         self.error_destination = inner.error_destination
+        self.lacks_error_destination = inner.lacks_error_destination
         self.may_drop_released = inner.may_drop_released
         self.release_counts = inner.release_counts
         self.is_stream = inner.is_stream
