@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from _thread import get_ident
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from itertools import chain, islice
@@ -88,6 +88,8 @@ class ProducerCore:
         self.closing = False
         """Whether an asyncio close is waiting for pending sends. New sends are refused."""
         self.closed = False
+        self.recent_sends: MutableSequence[PlainContent] | None = None
+        """If set, receives the outgoing messages, except batches of plain texts."""
         if delivery_delay:
             self._check_delay()
         session.add_producer(self)
@@ -133,6 +135,8 @@ class ProducerCore:
             content.set_content_headers(content_type, content_encoding)
         if content.reply_to is not None:
             self._settings.resolve_reply_to(content)
+        if self.recent_sends is not None:
+            self.recent_sends.append(content)
         return options, messages
 
     def options_for_batch(self) -> SendOptions:
@@ -157,6 +161,8 @@ class ProducerCore:
                 messages = build_contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
                 for content in messages if self._settings.values else ():
                     self._settings.resolve_reply_to(content)
+                if self.recent_sends is not None:
+                    self.recent_sends.extend(messages)
                 return messages
         return build_batch(texts, self.defaults, self._ids, self._clock.wall())
 

@@ -45,6 +45,7 @@ from jmsclient.trigger.execution.tasks import HandlerLoop
 from jmsclient.trigger.execution.threads import HandlerThreads, ResumeLoop
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
 from jmsclient.trigger.execution.transaction import HandlerTransaction, await_in_transaction, history_transaction
+from jmsclient.trigger.execution.uuid_check import UuidCheck
 from jmsclient.trigger.state.call_record import (
     ABANDONED,
     COMMITTED,
@@ -81,6 +82,7 @@ class HandlerExecutor:
         transaction: HandlerTransaction | None = None,
         *,
         peer: Callable[[], Peer],
+        uuid_check: UuidCheck,
         may_be_inline: bool = False,
         timeout: HandlerTimeout | None = None,
         reply_rule: ReplyRule = "jms",
@@ -98,6 +100,7 @@ class HandlerExecutor:
         self._call: Any = call
         self._prepare = with_send_middleware(prepare, declaration.middleware)
         self._send = send
+        self._uuid_check = uuid_check
         self._wakeup = wakeup
         self._reply_rule = reply_rule
         self._handler_is_async = is_async(declaration.function)
@@ -422,6 +425,9 @@ class HandlerExecutor:
         arguments.raise_failure()
         if requests:
             call.outgoing = [self._prepare(token, pending) for token, pending in requests]
+        session_sends = () if self._transaction is None else self._transaction.lane_session.recent_sends
+        if len(requests) + len(session_sends) > 1:
+            self._uuid_check.check([*session_sends, *(message.content for message in call.outgoing)])
 
     def _send_and_commit(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
         transaction = self._transaction
@@ -461,6 +467,8 @@ class HandlerExecutor:
         finally:
             for _, delivery in members:
                 delivery.after_commit = None
+        if call.follow_up is not None:
+            self._uuid_check.check(message.content for message in (*call.outgoing, *call.follow_up.outgoing))
 
     def _send_after_commit(self, call: CallRecord, token: str, pending: PendingMessage) -> None:
         call.send_after_commit(self._prepare(token, pending))

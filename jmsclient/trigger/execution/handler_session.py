@@ -9,7 +9,7 @@ Rules: TR-62.
 from __future__ import annotations
 
 from _thread import get_ident
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar
@@ -26,6 +26,7 @@ from jmsclient.jms.core.session_guard import SessionGuard
 from jmsclient.jms.producer import MessageProducer
 from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.jms.session import Session
+from jmsclient.message import PlainContent
 from jmsclient.options import AcknowledgeMode
 
 TRIGGER_COMMITS_HINT = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
@@ -94,6 +95,7 @@ class LaneSession:
         self.guard = HandlerSessionGuard(connection)
         self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
         self.rollback_requested = False
+        self.recent_sends: deque[PlainContent] = deque(maxlen=16)  # for `UuidCheck`; few, because a call may stream large bodies
         self._producer_counts: Counter[object] = Counter()  # counts the current handler's producers by destination and settings
         # The references are weak, because the session itself keeps its open producers alive.
         self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()
@@ -104,6 +106,7 @@ class LaneSession:
         `thread` is the id of the only thread that may use the session, or 0 for any thread.
         """
         self._producer_counts.clear()
+        self.recent_sends.clear()
         self.guard.grant_access(thread)
 
     def revoke_access(self, deadline: float | None) -> None:
@@ -131,6 +134,7 @@ class LaneSession:
         producer = self._open_producers.get(key)
         if producer is None or producer.closed or producer.closing:
             producer = self._open_producers[key] = ProducerCore(self.core, destination, **settings)
+            producer.recent_sends = self.recent_sends
         return producer
 
 

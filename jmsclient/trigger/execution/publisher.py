@@ -39,6 +39,7 @@ from jmsclient.trigger.execution.send_queue import (
 )
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
+from jmsclient.trigger.execution.uuid_check import UuidCheck
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, PublicationPart, by_destination
 from jmsclient.trigger.state.work_item import WorkItem
@@ -68,6 +69,7 @@ class Publisher:
         self._settings = settings
         self.queue = SendQueue(trigger, clock, resources, self._check_limits, self._send_for_handlers, self._mode)
         self.watch = SendWatch(trigger, clock)
+        self.uuid_check = UuidCheck(trigger)
         self._ordered = ordered or singly
         self._singly = singly
         self._resources = resources

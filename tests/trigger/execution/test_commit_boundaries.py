@@ -176,6 +176,13 @@ def test_unconfirmed_send_from_commit_callback_is_parked(shop, committing, fault
     assert (parked.reason, [content.body() for _, content in outgoing_of(parked)]) == ("send_in_doubt", ["a"])
 
 
+def test_commit_callback_that_repeats_a_uuid_is_warned(shop, committing, events):
+    shop.order("a")
+    with committing(lambda delivery: [delivery.send("bad", line, properties={"uuid": "a"}) for line in "12"]):
+        wait_until(lambda: len(shop.bodies("bad")) == 2)
+    assert [event.name for event in events].count("uuid_repeated") == 1
+
+
 def test_another_thread_cannot_send_during_the_commit(shop, committing):
     results = []
     shop.order("a")

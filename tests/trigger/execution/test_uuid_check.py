@@ -1,0 +1,95 @@
+"""A handler that gives different messages one `uuid` is warned, and its messages stay unchanged."""
+
+import logging
+
+import pytest
+
+from jmsclient import Delivery, Message, Session, Worker, aio
+
+LINES = [Message(article, properties={"uuid": "17"}) for article in ("tea", "milk")]
+
+
+def warned(events):
+    return [event for event in events if event.name == "uuid_repeated"]
+
+
+def with_delivery(queue: str, delivery: Delivery):
+    for line in LINES:
+        delivery.send(queue, line)
+
+
+async def with_async_delivery(queue: str, delivery: Delivery):
+    with_delivery(queue, delivery)
+
+
+def with_session(queue: str, session: Session):
+    session.create_producer(queue).send_many(LINES)
+
+
+async def with_async_session(queue: str, session: aio.Session):
+    producer = await session.create_producer(queue)
+    for line in LINES:
+        await producer.send(line)
+
+
+@pytest.mark.parametrize(
+    ("split", "settings"),
+    [
+        (with_delivery, {}),
+        (with_delivery, {"outbox": True}),
+        (with_delivery, {"transacted": True, "concurrency": 2}),
+        (with_async_delivery, {}),
+        (with_session, {"transacted": True}),
+        (with_async_session, {"transacted": True}),
+    ],
+)
+def test_splitter_is_warned_once_per_destination(jms, events, split, settings):
+    worker = Worker(history="sqlite:history.db")
+    worker.trigger("orders", **settings)(split)
+    jms.run(worker)
+    for queue in ("north", "north", "south"):
+        jms.send("orders", queue)
+        lines = [jms.receive(queue) for _ in LINES]
+        assert [(line.text, line.properties["uuid"]) for line in lines] == [("tea", "17"), ("milk", "17")]
+    north, south = warned(events)
+    assert ("north" in north.text, "south" in south.text, north.level) == (True, True, logging.WARNING)
+    assert "give each part its own uuid" in north.text
+
+
+@pytest.mark.parametrize(
+    ("uuid", "queue", "body", "properties", "warnings"),
+    [
+        ("17", "lines", "tea", {"uuid": "17", "line": 2}, 1),
+        ("17", "queue:///lines", "milk", {"uuid": 17}, 1),
+        ("17", "lines", "tea", {"uuid": "17"}, 0),
+        ("17", "audit", "milk", {"uuid": "17"}, 0),
+        ("17/1", "lines", "milk", {"uuid": "17/2"}, 0),
+        ("", "lines", "milk", {"uuid": ""}, 0),
+    ],
+)
+def test_only_a_message_that_a_receiver_would_lose_is_reported(jms, events, uuid, queue, body, properties, warnings):
+    worker = Worker()
+
+    @worker.trigger("orders")
+    def split(delivery: Delivery):
+        delivery.send("lines", "tea", properties={"uuid": uuid})
+        delivery.send(queue, body, properties=properties)
+
+    jms.run(worker)
+    jms.send("orders", "17")
+    jms.settled()
+    assert len(warned(events)) == warnings
+
+
+def test_sends_of_separate_calls_are_not_compared(jms, events):
+    worker = Worker()
+
+    @worker.trigger("orders", transacted=True)
+    def forward(order: str, session: Session):
+        session.create_producer("lines").send(order, properties={"uuid": "17"})
+
+    jms.run(worker)
+    for order in ("tea", "milk"):
+        jms.send("orders", order)
+        assert jms.receive("lines").text == order
+    assert warned(events) == []
