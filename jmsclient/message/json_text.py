@@ -11,6 +11,7 @@ import json
 import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import date, time
 from decimal import Decimal
 from enum import Enum
@@ -62,6 +63,16 @@ def from_json(text: str) -> Any:
     except ValueError as error:
         raise MessageFormatError(f"the TEXT body is not valid JSON: {error}") from error
     return value if isinstance(value, dict | list) else text
+
+
+def json_container(body: object) -> object:
+    """Return a body as a dict or list, parsing text and bytes. Raises MessageFormatError if it is neither."""
+    if isinstance(body, str | bytes):
+        with suppress(ValueError):
+            body = parse_json(body)
+    if not isinstance(body, dict | list):
+        raise MessageFormatError("the body is not a JSON object or array")
+    return body
 
 
 def parse_json(body: str | bytes, parse_float: Callable[[str], Any] | None = None) -> Any:

@@ -42,7 +42,7 @@ from jmsclient.message.conversion import (
 from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
 from jmsclient.message.dead_letter import ORIGIN_PROPERTIES, ORIGINAL_DESTINATION, with_changes
 from jmsclient.message.detached import COPIED_HEADERS, DetachedContent
-from jmsclient.message.json_text import from_json, json_type
+from jmsclient.message.json_text import from_json, json_container, json_type
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
 
@@ -246,7 +246,7 @@ class Message:
 
         Args:
             type: str, bytes, dict or list, or a type that a handler can take, such as a dataclass or a pydantic model. Except for
-                str and bytes, text is parsed as JSON regardless of its content type.
+                str and bytes, text and bytes are parsed as JSON regardless of their content type.
 
         Returns:
             The converted body.
@@ -260,6 +260,8 @@ class Message:
         body = self._unparsed()
         if isinstance(body, str) and type in (dict, list):
             body = from_json(body)
+        elif isinstance(body, bytes) and type in (dict, list):
+            body = convert_content(json_container, self.content)
         elif not isinstance(body, str):
             body = self.body  # `body` returns a copy of a read-only map or stream
         if get_origin(type) is list and get_args(type):

@@ -1,5 +1,7 @@
 """A handler's parameter and `Message.get_body` accept the same body types."""
 
+import gzip
+import json
 import typing
 from dataclasses import dataclass
 from decimal import Decimal
@@ -86,3 +88,30 @@ def test_typed_dict_with_an_unresolvable_annotation_is_refused():
 
     with pytest.raises(ConfigurationError, match="Broken: its annotations cannot be resolved"):
         Message({}).get_body(Broken)
+
+
+@pytest.mark.parametrize("value", [{"name": "Zoë"}, ["Zoë"]])
+@pytest.mark.parametrize(
+    ("encode", "headers"),
+    [
+        (str.encode, {}),
+        (lambda text: text.encode("utf-8-sig"), {}),
+        (lambda text: text.encode("utf-16"), {}),
+        (lambda text: text.encode("latin-1"), {"content_type": "text/plain; charset=iso-8859-1"}),
+        (lambda text: gzip.compress(text.encode()), {"content_encoding": "gzip"}),
+    ],
+)
+def test_json_in_bytes_is_read_as_dict_or_list(value, encode, headers):
+    message = Message(encode(json.dumps(value, ensure_ascii=False)), **headers)
+    assert message.get_body(type(value)) == value
+    with connect("embedded:") as connection:
+        connection.send("orders", message)
+        assert connection.create_session().create_consumer("orders").receive_body(type(value), 30) == value
+
+
+@pytest.mark.parametrize(
+    ("body", "kind"), [(b"[1]", dict), (b"{}", list), (b"7", dict), (b"{", dict), (b"\xff", list), (b"", dict)]
+)
+def test_other_bytes_are_not_read_as_dict_or_list(body, kind):
+    with pytest.raises(MessageFormatError):
+        Message(body).get_body(kind)

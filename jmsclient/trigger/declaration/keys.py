@@ -18,7 +18,7 @@ from jmsclient.decoders.type_decoder import Decoder
 from jmsclient.errors import ConfigurationError, MessageFormatError, describe_error
 from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
-from jmsclient.message.json_text import parse_json
+from jmsclient.message.json_text import json_container
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.message.typed_bodies import convert_data, is_java_object
 from jmsclient.system.fork import call_contained
@@ -212,7 +212,7 @@ def _compile(setting: str, expression: str, decode: Decoder | None) -> KeyFuncti
             body = decode_for_key(readable_values, message)
         if isinstance(body, str | bytes):
             try:
-                body = convert_data(_parse_json, body)
+                body = convert_data(json_container, body)
             except MessageLimitError:
                 raise
             except MessageFormatError:
@@ -233,16 +233,7 @@ def _header(message: Message, name: str) -> object:
     return dict(message.content.properties()) if name == "properties" else getattr(message, name)
 
 
-def _parse_json(body: object) -> object:
-    if isinstance(body, str | bytes):
-        with suppress(ValueError):
-            body = parse_json(body)
-    if not isinstance(body, dict | list):
-        raise MessageFormatError("the body is not a JSON object or array")
-    return body
-
-
-_json_body = body_argument(_parse_json)
+_json_body = body_argument(json_container)
 """Returns a message's body as parsed JSON.
 
 Bytes are decompressed and decoded as for a handler, so that both see the same values.
