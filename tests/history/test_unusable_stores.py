@@ -32,6 +32,11 @@ def test_redis_client_that_decodes_responses_is_refused(create):
         RedisHistory(client)
 
 
+def test_asyncio_redis_client_is_refused():
+    with pytest.raises(ConfigurationError, match=r"asyncio client; give it a redis\.Redis"):
+        RedisHistory(fakeredis.FakeAsyncRedis())
+
+
 def errors_without(package, source):
     """Run `source` in a new interpreter that lacks a package, and return the ConfigurationError of each of its `calls`."""
     program = f"""

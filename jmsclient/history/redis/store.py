@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import redis
+import redis.asyncio
 
 from jmsclient.clock import Duration, to_seconds
 from jmsclient.deprecated import forward_deprecated_members
@@ -106,6 +107,8 @@ class RedisHistory(PagedHistory):
         operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
+        if isinstance(client, redis.asyncio.Redis | redis.asyncio.RedisCluster):
+            raise ConfigurationError("RedisHistory does not take an asyncio client; give it a redis.Redis, even for async handlers")
         if isinstance(client, redis.RedisCluster):
             raise ConfigurationError("RedisHistory does not take a RedisCluster client; use a redis+cluster:// URL")
         if isinstance(client, redis.Redis) and client.get_encoder().decode_responses:
