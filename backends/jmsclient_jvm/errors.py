@@ -50,6 +50,8 @@ _SECRET_IN_URL = re.compile(rf"(?i)://[^/@:]*:([^@]+)@|(?:{_SENSITIVE_NAME})\w*=
 _OUTCOME_UNKNOWN = re.compile(r"(?i)in.?doubt|may have been successful|connection offline")
 """Matches the texts with which a client that reconnects by itself reports an unconfirmed commit as a rollback."""
 _REFUSED_ADDRESS = re.compile(r"(?:permission='SEND'(?: for queue \S+)? on address|Address Does Not Exist:) ([^\s,;\]]+)")
+_TOO_LARGE = re.compile(r"MaxFrameSizeExceededException|AMQ14900[57]|\[C4095\]|: MessageTooLong|Message must be shorter than")
+"""Matches the refusals of a large message by Classic, Artemis, OpenMQ, ElasticMQ and SQS. JMS has no exception class for them."""
 _ADD_JAR = "add the jar with that class to the classpath"
 _CHECK_USER = "check the user name, the password and the user's permissions"
 _ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
@@ -116,6 +118,8 @@ def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
     """Return the error for an exception whose class has a standard meaning."""
     if type(causes(exception)[-1]).__name__.endswith("ActiveMQDuplicateIdException"):
         return DuplicateIdError("the broker already has a message with the same _AMQ_DUPL_ID")  # its own text shows the message
+    if _TOO_LARGE.search(text):
+        return errors.MessageTooLargeError(f"{text}; send less, or raise the broker's limit")
     for base in type(exception).__mro__:
         if known := _ERRORS_BY_JAVA_CLASS.get(base.__name__.rpartition(".")[2]):
             kind, advice = known
