@@ -16,12 +16,14 @@ from tests.support.embedded.shutdown import close_broker
 
 
 class EmbeddedHarness(Harness):
+    has_client_id = True
+
     def __init__(self, parameters: str = "") -> None:
         self.url = f"embedded:conformance-{secrets.token_hex(4)}{parameters}"
         self._transport: EmbeddedTransport | None = None
 
     def connect(self, listener: TransportListener) -> Transport:
-        transport = find_backend("embedded").connect(parse_url(self.url), listener, deadline=None)
+        transport = find_backend("embedded").connect(parse_url(self.url, client_id=secrets.token_hex(4)), listener, deadline=None)
         assert isinstance(transport, EmbeddedTransport)
         self._transport = transport
         return transport

@@ -17,6 +17,7 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.reconnect.transport import ReconnectingTransport, open_transport
 from jmsclient.transport.registry import parse_failover_urls
+from tests.support.conformance import MalformedContent, send_content
 
 
 class ReconnectingHarness(Harness):
@@ -27,6 +28,13 @@ class ReconnectingHarness(Harness):
     def connect(self, listener: TransportListener) -> Transport:
         url = f"failover:({self.backend.url})?max_reconnect_attempts=1&initial_reconnect_delay=0"
         return open_transport(parse_failover_urls(url), listener, deadline=None, timeout=5.0)
+
+    def connect_unreachable(self, listener):
+        self.backend.refuse_connect(ConnectionLostError("nobody listens"))
+        return self.connect(listener)
+
+    def send_malformed(self, queue):
+        send_content(self, queue, MalformedContent())
 
     def lose_link(self, transport: Transport) -> None:
         assert isinstance(transport, ReconnectingTransport)
@@ -49,6 +57,7 @@ class TestReconnecting(ConformanceSuite):
 
 
 @pytest.mark.slow
+@pytest.mark.full
 class TestReconnectingWithReleaseAtSessionEnd(ConformanceSuite):
     def make_harness(self) -> Harness:
         return ReconnectingHarness(replace(DEFAULT_CAPABILITIES, delayed_release=True, close_returns_unsettled="at_session_end"))

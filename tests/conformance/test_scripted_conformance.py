@@ -5,11 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from jmsclient.destination import Destination, parse_destination
+from jmsclient.errors import ConnectionLostError
 from jmsclient.testing.conformance import ConformanceSuite, Harness
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import parse_url
+from tests.support.conformance import MalformedContent, send_content
 
 
 class ScriptedHarness(Harness):
@@ -19,6 +21,13 @@ class ScriptedHarness(Harness):
 
     def connect(self, listener: TransportListener) -> Transport:
         return self.backend.connect(parse_url(self.backend.url), listener, deadline=None)
+
+    def connect_unreachable(self, listener):
+        self.backend.refuse_connect(ConnectionLostError("nobody listens"))
+        return self.connect(listener)
+
+    def send_malformed(self, queue):
+        send_content(self, queue, MalformedContent())
 
     def lose_link(self, transport: Transport) -> None:
         self.backend.lose_link()

@@ -6,9 +6,11 @@ that the library relies on. No check sleeps for a fixed time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
+from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import Arrival, Receiver
 
@@ -28,22 +30,47 @@ class Check:
 CHECKS: list[Check] = []
 
 
+class NotApplicableError(Exception):
+    """Ends a check that needs a feature which the backend or its harness lacks."""
+
+
 def check(rule: str) -> Callable[[Callable[[CheckContext], None]], Callable[[CheckContext], None]]:
     """Return a decorator that registers a function as a check of this rule. The function's name becomes part of the test id."""
 
     def register(run: Callable[[CheckContext], None]) -> Callable[[CheckContext], None]:
-        CHECKS.append(Check(rule, run.__name__, run))
+        def run_if_applicable(context: CheckContext) -> None:
+            try:
+                run(context)
+            except NotApplicableError as reason:
+                context.report_properties.append(("not_applicable", str(reason)))
+
+        CHECKS.append(Check(rule, run.__name__, run_if_applicable))
         return run
 
     return register
 
 
+def require(is_available: object, feature: str) -> None:
+    """End the check as not applicable unless the feature is available."""
+    if not is_available:
+        raise NotApplicableError(f"needs {feature}")
+
+
+@contextmanager
+def optional_feature(refusal: type[Exception] = UnsupportedFeatureError, *, declared: bool = False) -> Iterator[None]:
+    """End the check as not applicable if the block is refused, unless the backend has declared the feature."""
+    try:
+        yield
+    except (UnsupportedFeatureError, refusal) as error:
+        if declared:
+            raise
+        raise NotApplicableError(error) from error
+
+
 def send_and_receive(context: CheckContext, *bodies: str, persistent: bool = True) -> tuple[Receiver, list[Arrival]]:
     """Send and receive these bodies. Return the receiver and the arrivals, which are unsettled and unseen by the application."""
     context.send(*bodies, persistent=persistent)
-    receiver, sink = context.open_receiver()
-    receiver.request(len(bodies))
-    return receiver, context.wait_for_arrivals(sink, len(bodies))
+    return context.receive(len(bodies))
 
 
 def allowed_counts(context: CheckContext, failures: int) -> list[int]:

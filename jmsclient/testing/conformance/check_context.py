@@ -15,7 +15,7 @@ from typing import Any
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.destination import Destination, Queue, Topic
-from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message import Body, MessageKind, PlainContent
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import (
     ACCEPT,
@@ -42,6 +42,8 @@ class Harness(ABC):
 
     wait_timeout: float = 10.0
     """The maximum time in seconds that a check waits for an expected event."""
+    has_client_id: bool = False
+    """Whether `connect` gives each transport a client id of its own, which unshared durable subscriptions need."""
 
     @abstractmethod
     def connect(self, listener: TransportListener) -> Transport:
@@ -53,6 +55,14 @@ class Harness(ABC):
 
         This may return before the transport detects the loss.
         """
+
+    def connect_unreachable(self, listener: TransportListener) -> Transport:
+        """Call `Backend.connect` for an address at which no broker listens, and let its error propagate. Optional."""
+        raise NotImplementedError("needs Harness.connect_unreachable")
+
+    def send_malformed(self, queue: Destination) -> None:
+        """Put a persistent message on the queue whose body cannot be decoded, such as text that is not UTF-8. Optional."""
+        raise NotImplementedError("needs Harness.send_malformed")
 
     def queue(self) -> Destination:
         """Return an existing, empty queue that no other client uses."""
@@ -133,6 +143,7 @@ class CheckContext:
         self.harness = harness
         self.clock: Clock = SYSTEM_CLOCK
         self.sinks: list[RecordingSink] = []
+        self.report_properties: list[tuple[str, object]] = []
         self._transports: list[Transport] = []
         self.listener = RecordingListener()
         self.transport = self.connect(self.listener)
@@ -164,40 +175,44 @@ class CheckContext:
         on_batch: Callable[[list[Arrival]], None] | None = None,
         pre_settled: bool = False,
         takes_all: bool = False,
+        **fields: Any,
     ) -> tuple[Receiver, RecordingSink]:
         sink = RecordingSink(on_batch)
         self.sinks.append(sink)
-        spec = ReceiverSpec(destination=queue or self.queue, pre_settled=pre_settled, takes_all=takes_all)
+        spec = ReceiverSpec(destination=queue or self.queue, pre_settled=pre_settled, takes_all=takes_all, **fields)
         return (session or self.session).open_receiver(spec, sink, self.deadline), sink
+
+    def receive(self, number: int, **options: Any) -> tuple[Receiver, list[Arrival]]:
+        """Open a receiver with the options of `open_receiver`, and wait for this many messages."""
+        receiver, sink = self.open_receiver(**options)
+        receiver.request(number)
+        if options.get("kind") == "browse":
+            receiver.drain(self.deadline)
+        return receiver, self.wait_for_arrivals(sink, number)
 
     def send(
         self,
-        *bodies: str,
+        *bodies: str | PlainContent,
         persistent: bool | Sequence[bool] = True,
         session: TransportSession | None = None,
         queue: Destination | None = None,
     ) -> list[Receipt]:
-        """Send text messages in one call. The destination defaults to the check's queue."""
+        """Send texts or whole messages in one call. The destination defaults to the check's queue."""
         flags = [persistent] * len(bodies) if isinstance(persistent, bool) else persistent
         target = queue or self.queue
-        contents = [self.content(body, persistent=flag) for body, flag in zip(bodies, flags, strict=True)]
-        for content in contents:
-            content.destination = target.address
+        contents = [
+            body if isinstance(body, PlainContent) else self.content(body, persistent=flag, destination=target.address)
+            for body, flag in zip(bodies, flags, strict=True)
+        ]
         sender = (session or self.session).open_sender(target, self.deadline)
         receipts = sender.send(contents, room_deadline=self.deadline, confirm_timeout=self.harness.wait_timeout)
         sender.close(self.deadline)
         return receipts
 
-    def content(self, body: str, *, persistent: bool = True, **headers: Any) -> PlainContent:
-        return PlainContent(
-            kind=MessageKind.TEXT,
-            body=body,
-            message_id=f"ID:conformance-{next(_numbers)}-{time.monotonic_ns()}",
-            destination=self.queue.address,
-            persistent=persistent,
-            timestamp=self.clock.wall(),
-            **headers,
-        )
+    def content(self, body: Body, *, persistent: bool = True, **headers: Any) -> PlainContent:
+        message_id = f"ID:conformance-{next(_numbers)}-{time.monotonic_ns()}"
+        headers = {"kind": MessageKind.TEXT, "destination": self.queue.address, **headers}
+        return PlainContent(body=body, message_id=message_id, persistent=persistent, timestamp=self.clock.wall(), **headers)
 
     def hand_over(self, arrivals: Sequence[Arrival]) -> None:
         """Mark the messages as delivered to the application, as the library does before application code sees them."""
@@ -207,6 +222,11 @@ class CheckContext:
         if self.capabilities.records_hand_over and persistent:
             persistent[0].receiver.handing_over(persistent)
 
+    def lose_link(self) -> None:
+        self.harness.lose_link(self.transport)
+        self.wait_for(lambda: self.listener.losses, "listener.lost was not called")
+        assert isinstance(self.listener.losses[0], Exception)
+
     def wait_for(self, condition: Callable[[], object], description: str) -> None:
         """Wait until the condition is true. On a timeout, raise AssertionError with the description."""
         end = time.monotonic() + self.harness.wait_timeout
@@ -215,7 +235,7 @@ class CheckContext:
             time.sleep(0.001)
 
     def wait_for_arrivals(self, sink: RecordingSink, number: int) -> list[Arrival]:
-        self.wait_for(lambda: len(sink.arrivals) >= number, f"expected {number} arrivals, got {sink.bodies}")
+        self.wait_for(lambda: len(sink.arrivals) >= number, f"expected {number} arrivals, got {sink.arrivals}")
         return sink.arrivals[:number]
 
     def consume_remaining(self, queue: Destination | None = None) -> RecordingSink:

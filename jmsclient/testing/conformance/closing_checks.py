@@ -12,6 +12,8 @@ from jmsclient.testing.conformance.check import (
     allowed_unseen_counts,
     assert_only_seen_is_counted,
     check,
+    optional_feature,
+    require,
     send_and_receive,
 )
 from jmsclient.testing.conformance.check_context import CheckContext
@@ -119,9 +121,7 @@ def close_of_a_transport_closes_its_sessions(context: CheckContext) -> None:
 
 @check("IF-30")
 def sends_are_confirmed_in_order(context: CheckContext) -> None:
-    sender = context.session.open_sender(context.queue, context.deadline)
-    contents = [context.content(str(number)) for number in range(30)]
-    receipts = sender.send(contents, room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout)
+    receipts = context.send(*(str(number) for number in range(30)))
     assert len(receipts) == 30
     remaining = context.consume_remaining()
     assert remaining.bodies == [str(number) for number in range(30)]
@@ -136,7 +136,7 @@ def sends_that_begin_before_others_end_keep_their_order(context: CheckContext) -
     if not sender.most_ahead:
         with pytest.raises(UnsupportedFeatureError):
             sender.begin(batches[0])
-        return
+    require(sender.most_ahead, "Sender.most_ahead")
     pending = [sender.begin(batch) for batch in batches]
     last = sender.send([context.content("last")], room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout)
     receipts = [send.finish(room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout) for send in pending]
@@ -153,13 +153,14 @@ def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -
     """Check that a lost connection is reported to the listener once, and that its unsettled messages are requeued."""
     receiver, arrivals = send_and_receive(context, "seen", "unseen")
     context.hand_over(arrivals[:1])
-    context.harness.lose_link(context.transport)
-    context.wait_for(lambda: context.listener.losses, "listener.lost was not called")
+    context.lose_link()
     remaining = context.consume_remaining()
     counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
     assert counts.keys() == {"seen", "unseen"}
     if context.capabilities.count_after_loss != "unspecified":
         assert counts["seen"] in allowed_counts(context, 1 if context.capabilities.count_after_loss == "raised" else 0)
+    if context.capabilities.records_hand_over:
+        assert counts["unseen"] in allowed_unseen_counts(context)
     receiver.close(context.deadline)
     context.transport.close(context.deadline)
     assert len(context.listener.losses) == 1
@@ -170,8 +171,7 @@ def a_lost_link_is_dead_for_good(context: CheckContext) -> None:
     """Check that a transport does not recover from a lost connection, and that its calls raise ConnectionLostError."""
     receiver, _ = context.open_receiver()
     sender = context.session.open_sender(context.queue, context.deadline)
-    context.harness.lose_link(context.transport)
-    context.wait_for(lambda: context.listener.losses, "listener.lost was not called")
+    context.lose_link()
     with pytest.raises(ConnectionLostError):
         sender.send([context.content("a")], room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout)
     with pytest.raises(ConnectionLostError):
@@ -187,8 +187,7 @@ def a_lost_link_is_dead_for_good(context: CheckContext) -> None:
 @check("IF-10")
 def settling_on_a_dead_receiver_does_nothing(context: CheckContext) -> None:
     receiver, arrivals = send_and_receive(context, "a", "b")
-    context.harness.lose_link(context.transport)
-    context.wait_for(lambda: context.listener.losses, "listener.lost was not called")
+    context.lose_link()
     receiver.settle(arrivals[:1], ACCEPT)
     receiver.settle(arrivals, RETRY)
     receiver.handing_over(arrivals)
@@ -196,3 +195,9 @@ def settling_on_a_dead_receiver_does_nothing(context: CheckContext) -> None:
     remaining = context.consume_remaining()
     assert sorted(remaining.bodies) == ["a", "b"]
     assert len(context.sinks[0].arrivals) == 2
+
+
+@check("IF-27")
+def an_unreachable_broker_raises_connection_lost(context: CheckContext) -> None:
+    with optional_feature(NotImplementedError), pytest.raises(ConnectionLostError):
+        context.harness.connect_unreachable(context.listener).close(context.deadline)

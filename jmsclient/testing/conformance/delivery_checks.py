@@ -9,7 +9,7 @@ import pytest
 from jmsclient.errors import RequestTimeoutError, UnsupportedFeatureError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.conversion import Byte, Float, Int, Short
-from jmsclient.testing.conformance.check import allowed_counts, check
+from jmsclient.testing.conformance.check import allowed_counts, check, require
 from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import Arrival, Receiver
 
@@ -74,6 +74,18 @@ def two_receivers_never_get_the_same_message(context: CheckContext) -> None:
     assert sorted(first_sink.bodies + second_sink.bodies, key=int) == bodies
 
 
+@check("JMS-3.5.9")
+def a_group_goes_to_one_session_at_a_time(context: CheckContext) -> None:
+    name = context.capabilities.order_property
+    require(name and context.capabilities.drain != "no", "order_property and drain")
+    context.send(*(context.content(group, properties={name: group}) for group in "aa"))
+    context.receive(1)
+    receiver, sink = context.open_receiver(session=context.open_session())
+    receiver.request(1)
+    receiver.drain(context.deadline)
+    assert sink.bodies == []
+
+
 @check("IF-17")
 def request_from_inside_delivered(context: CheckContext) -> None:
     receivers: list[Receiver] = []
@@ -132,12 +144,11 @@ def a_message_arrives_as_it_was_sent(context: CheckContext) -> None:
         PlainContent(kind=MessageKind.TEXT, body='{"a":[1]}', message_id="ID:j", content_type="application/json"),
     ]
     sender = context.session.open_sender(context.queue, context.deadline)
+    sender.check(sent)
     receipts = sender.send(sent, room_deadline=None, confirm_timeout=context.harness.wait_timeout)
     ids: list[str | None] = [receipt.message_id for receipt in receipts]
     assert context.capabilities.assigns_message_ids or ids == [content.message_id for content in sent]
-    receiver, sink = context.open_receiver()
-    receiver.request(len(sent))
-    arrivals = context.wait_for_arrivals(sink, len(sent))
+    receiver, arrivals = context.receive(len(sent))
     if not context.capabilities.order_of_mixed_persistence:
         arrivals.sort(key=lambda arrival: ids.index(arrival.content.message_id))
     bodies = [arrival.content.body() for arrival in arrivals]
@@ -160,7 +171,7 @@ def drain_delivers_what_is_on_its_way_and_leaves_no_demand(context: CheckContext
     if context.capabilities.drain == "no":
         with pytest.raises(UnsupportedFeatureError):
             receiver.drain(context.deadline)
-        return
+    require(context.capabilities.drain != "no", "drain")
     context.send("1", "2", "3")
     receiver.request(10)
     receiver.drain(context.deadline)
@@ -197,9 +208,7 @@ def what_is_withdrawn_brings_nothing(context: CheckContext) -> None:
     context.send("b", "c")
     if withdrawn[0] == 4:
         context.session.flush(context.deadline)
-        other, other_sink = context.open_receiver()
-        other.request(2)
-        context.wait_for_arrivals(other_sink, 2)
+        context.receive(2)
         assert sink.bodies == ["a"]
         context.send("d")
         receiver.request(1)
@@ -212,10 +221,7 @@ def what_is_withdrawn_brings_nothing(context: CheckContext) -> None:
 @check("IF-18")
 def drain_of_an_empty_queue_returns(context: CheckContext) -> None:
     receiver, sink = context.open_receiver()
-    if context.capabilities.drain == "no":
-        with pytest.raises(UnsupportedFeatureError):
-            receiver.drain(context.deadline)
-        return
+    require(context.capabilities.drain != "no", "drain")
     receiver.request(5)
     receiver.drain(context.deadline)
     receiver.drain(context.deadline)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from jmsclient.errors import UnsupportedFeatureError
-from jmsclient.testing.conformance.check import allowed_counts, check, send_and_receive
+from jmsclient.testing.conformance.check import allowed_counts, check, optional_feature, require, send_and_receive
 from jmsclient.testing.conformance.check_context import CheckContext
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, RETRY, Arrival, Outcome, Receiver, Verb
 
@@ -33,9 +32,7 @@ def release_gives_back_with_the_count_unchanged(context: CheckContext) -> None:
     for _ in range(3):
         receiver.settle(arrivals, RELEASE)
         context.session.flush(context.deadline)
-        receiver, sink = context.open_receiver()
-        receiver.request(2)
-        arrivals = context.wait_for_arrivals(sink, 2)
+        receiver, arrivals = context.receive(2)
     assert sorted(str(arrival.content.body()) for arrival in arrivals) == ["a", "b"]
     if context.capabilities.release_without_count:
         assert [arrival.delivery_count for arrival in arrivals] == allowed_counts(context, 0)[:1] * 2
@@ -44,9 +41,8 @@ def release_gives_back_with_the_count_unchanged(context: CheckContext) -> None:
 @check("T13")
 def a_released_message_returns_to_its_place(context: CheckContext) -> None:
     context.send("a", "b", "c", "d")
-    receiver, sink = context.open_receiver()
-    receiver.request(2)
-    receiver.settle(context.wait_for_arrivals(sink, 2), RELEASE)
+    receiver, arrivals = context.receive(2)
+    receiver.settle(arrivals, RELEASE)
     context.session.flush(context.deadline)
     assert context.consume_remaining().bodies == ["a", "b", "c", "d"]
 
@@ -58,9 +54,7 @@ def retry_raises_the_count(context: CheckContext) -> None:
         context.hand_over(arrivals)
         receiver.settle(arrivals, RETRY)
         context.session.flush(context.deadline)
-        receiver, sink = context.open_receiver()
-        receiver.request(1)
-        arrivals = context.wait_for_arrivals(sink, 1)
+        receiver, arrivals = context.receive(1)
         assert arrivals[0].delivery_count in allowed_counts(context, failures)
 
 
@@ -107,12 +101,19 @@ def taken_messages_are_gone_whatever_happens(context: CheckContext) -> None:
     assert context.consume_remaining().bodies == []
 
 
+@check("RA-3")
+def read_ahead_leaves_persistent_messages_unsettled(context: CheckContext) -> None:
+    require(context.capabilities.take_on_arrival, "take_on_arrival")
+    context.send("a")
+    assert not context.receive(1, read_ahead=True)[1][0].settled
+    context.session.close(context.deadline)
+    assert context.consume_remaining().bodies == ["a"]
+
+
 @check("IF-25")
 def pre_settled_deliveries_are_settled_or_refused(context: CheckContext) -> None:
-    try:
+    with optional_feature():
         receiver, sink = context.open_receiver(pre_settled=True)
-    except UnsupportedFeatureError:
-        return
     context.send("a", "b", persistent=False)
     receiver.request(2)
     arrivals = context.wait_for_arrivals(sink, 2)
@@ -168,45 +169,33 @@ def what_is_called_expired_does_not_come_again(context: CheckContext) -> None:
     assert sink.bodies == ["over", "b"]
 
 
-@check("TR-67")
-def a_delayed_release_comes_back_later_and_not_before(context: CheckContext) -> None:
-    delay = 0.15
+def redeliver_with_delay(context: CheckContext, delayed: Outcome) -> list[int]:
+    """Requeue two messages, the first with a delay if the backend declares `delayed_release`. Return their next delivery counts."""
     receiver, arrivals = send_and_receive(context, "late", "soon")
+    context.hand_over(arrivals if delayed.verb is Verb.RETRY else [])
     start = context.clock.monotonic()
     if context.capabilities.delayed_release:
-        receiver.settle(arrivals[:1], Outcome(verb=Verb.RELEASE, delay=delay))
-    receiver.settle(arrivals, RELEASE)
+        receiver.settle(arrivals[:1], delayed)
+    receiver.settle(arrivals, Outcome(verb=delayed.verb))
     context.session.flush(context.deadline)
-    second_receiver, sink = context.open_receiver()
-    second_receiver.request(2)
-    context.wait_for_arrivals(sink, 2)
+    _, arrivals = context.receive(2)
     if context.capabilities.delayed_release:
-        assert context.clock.monotonic() - start >= delay - 0.002
-        assert sink.bodies == ["soon", "late"]
+        assert context.clock.monotonic() - start >= max(delayed.delay, delayed.back_off) - 0.002
+        assert [arrival.content.body() for arrival in arrivals] == ["soon", "late"]
+    return [arrival.delivery_count for arrival in arrivals]
+
+
+@check("TR-67")
+def a_delayed_release_comes_back_later_and_not_before(context: CheckContext) -> None:
+    counts = redeliver_with_delay(context, Outcome(verb=Verb.RELEASE, delay=0.15))
     if context.capabilities.release_without_count:
-        assert all(count in allowed_counts(context, 0) for count in sink.counts)
+        assert all(count in allowed_counts(context, 0) for count in counts)
 
 
 @check("IF-12")
 def what_failed_waits_at_least_so_long(context: CheckContext) -> None:
-    """Check that a retried message waits for its backoff delay. A delay is requested only if the backend declares
-    `delayed_release`.
-    """
-    back_off = 0.15
-    receiver, arrivals = send_and_receive(context, "failed", "other")
-    context.hand_over(arrivals)
-    start = context.clock.monotonic()
-    if context.capabilities.delayed_release:
-        receiver.settle(arrivals[:1], Outcome(verb=Verb.RETRY, back_off=back_off))
-    receiver.settle(arrivals, RETRY)
-    context.session.flush(context.deadline)
-    second_receiver, sink = context.open_receiver()
-    second_receiver.request(2)
-    context.wait_for_arrivals(sink, 2)
-    if context.capabilities.delayed_release:
-        assert context.clock.monotonic() - start >= back_off - 0.002
-        assert sink.bodies == ["other", "failed"]
-    assert all(count in allowed_counts(context, 1) for count in sink.counts)
+    counts = redeliver_with_delay(context, Outcome(verb=Verb.RETRY, back_off=0.15))
+    assert all(count in allowed_counts(context, 1) for count in counts)
 
 
 @check("TR-45")

@@ -1,4 +1,4 @@
-"""Conformance checks for transactions, browsing and temporary queues (IF-14, IF-28, RA-7).
+"""Conformance checks for transactions, browsing, inquiries and temporary queues (IF-14, IF-28, RA-7).
 
 A backend that does not declare a capability must refuse the calls that need it.
 """
@@ -9,39 +9,39 @@ import contextlib
 
 import pytest
 
-from jmsclient.errors import IllegalStateError, InvalidDestinationError, TransactionRolledBackError, UnsupportedFeatureError
-from jmsclient.testing.conformance.check import allowed_counts, check
-from jmsclient.testing.conformance.check_context import CheckContext, RecordingSink
-from jmsclient.transport.contract import ACCEPT, RELEASE, Arrival, Receiver, ReceiverSpec, TransportSession
+from jmsclient.errors import (
+    ConnectionLostError,
+    IllegalStateError,
+    InvalidDestinationError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+)
+from jmsclient.testing.conformance.check import NotApplicableError, allowed_counts, check, optional_feature, require
+from jmsclient.testing.conformance.check_context import CheckContext
+from jmsclient.transport.contract import ACCEPT, RELEASE, Receiver, TransportSession
 
 
-def open_transacted(context: CheckContext) -> TransportSession | None:
-    """Open a transacted session. If the backend has no transactions, assert that it refuses, and return None."""
+def open_transacted(context: CheckContext) -> TransportSession:
+    """Open a transacted session. If the backend has no transactions, assert that it refuses, and end the check."""
     if context.capabilities.transactions:
         return context.transport.open_session(transacted=True, deadline=context.deadline)
     with pytest.raises(UnsupportedFeatureError):
         context.transport.open_session(transacted=True, deadline=context.deadline)
-    return None
+    raise NotApplicableError("needs transactions")
 
 
-def receive_and_accept(
-    context: CheckContext, session: TransportSession, number: int
-) -> tuple[Receiver, RecordingSink, list[Arrival]]:
+def receive_and_accept(context: CheckContext, session: TransportSession, number: int) -> Receiver:
     """Receive `number` messages, mark them as seen, and accept them in the transaction."""
-    receiver, sink = context.open_receiver(session=session)
-    receiver.request(number)
-    arrivals = context.wait_for_arrivals(sink, number)
+    receiver, arrivals = context.receive(number, session=session)
     context.hand_over(arrivals)
     receiver.settle(arrivals, ACCEPT)
     assert all(arrival.settled for arrival in arrivals)
-    return receiver, sink, arrivals
+    return receiver
 
 
 @check("T5")
 def what_is_sent_is_there_after_the_commit(context: CheckContext) -> None:
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("a", "b", session=session)
     context.send("before")
     session.commit(context.deadline)
@@ -52,8 +52,6 @@ def what_is_sent_is_there_after_the_commit(context: CheckContext) -> None:
 @check("T6")
 def what_is_sent_is_gone_after_the_rollback(context: CheckContext) -> None:
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("a", session=session)
     session.rollback(redelivery_delay=0.0, deadline=context.deadline)
     context.send("b", session=session)
@@ -64,10 +62,8 @@ def what_is_sent_is_gone_after_the_rollback(context: CheckContext) -> None:
 @check("T12")
 def what_is_accepted_is_gone_after_the_commit(context: CheckContext) -> None:
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("a", "b", "c")
-    receiver, _, _ = receive_and_accept(context, session, 2)
+    receiver = receive_and_accept(context, session, 2)
     session.commit(context.deadline)
     session.rollback(redelivery_delay=0.0, deadline=context.deadline)  # rolls back the next transaction, which is empty
     receiver.close(context.deadline)
@@ -82,14 +78,10 @@ def a_commit_never_consumes_an_unseen_message(context: CheckContext) -> None:
     If a provider's commit always consumes every delivered message, the backend must roll back instead.
     """
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("seen", "unseen")
-    receiver, sink = context.open_receiver(session=session)
-    receiver.request(2)
-    seen = context.wait_for_arrivals(sink, 2)[:1]
-    context.hand_over(seen)
-    receiver.settle(seen, ACCEPT)
+    receiver, arrivals = context.receive(2, session=session)
+    context.hand_over(arrivals[:1])
+    receiver.settle(arrivals[:1], ACCEPT)
     must_roll_back = context.capabilities.commit_takes_delivered
     with pytest.raises(TransactionRolledBackError) if must_roll_back else contextlib.nullcontext():
         session.commit(context.deadline)
@@ -101,8 +93,6 @@ def a_commit_never_consumes_an_unseen_message(context: CheckContext) -> None:
 @check("T14")
 def what_is_accepted_comes_again_after_the_rollback_counted_and_first(context: CheckContext) -> None:
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("a", "b", "c", "d")
     receiver, sink = context.open_receiver(session=session)
     receiver.request(4)
@@ -122,11 +112,21 @@ def what_is_accepted_comes_again_after_the_rollback_counted_and_first(context: C
     assert context.consume_remaining().bodies == []
 
 
+@check("IF-12")
+def a_rollback_applies_its_redelivery_delay(context: CheckContext) -> None:
+    require(context.capabilities.delayed_release, "delayed_release")
+    session = open_transacted(context)
+    context.send("a")
+    receive_and_accept(context, session, 1)
+    start = context.clock.monotonic()
+    session.rollback(redelivery_delay=0.1, deadline=context.deadline)
+    context.receive(1)
+    assert context.clock.monotonic() - start >= 0.098
+
+
 @check("IF-14")
 def a_closed_session_rolls_back_at_once(context: CheckContext) -> None:
     session = open_transacted(context)
-    if session is None:
-        return
     context.send("a", "b")
     receive_and_accept(context, session, 1)
     context.send("sent", session=session)
@@ -134,6 +134,18 @@ def a_closed_session_rolls_back_at_once(context: CheckContext) -> None:
     remaining = context.consume_remaining()
     assert sorted(remaining.bodies) == ["a", "b"]
     assert remaining.counts[remaining.bodies.index("a")] in allowed_counts(context, 1)
+
+
+@check("IF-28")
+def a_lost_link_rolls_back(context: CheckContext) -> None:
+    session = open_transacted(context)
+    context.send("a")
+    receive_and_accept(context, session, 1)
+    context.send("sent", session=session)
+    context.lose_link()
+    with pytest.raises((TransactionRolledBackError, ConnectionLostError)):
+        session.commit(context.deadline)
+    assert context.consume_remaining().bodies == ["a"]
 
 
 @check("IF-28")
@@ -145,17 +157,14 @@ def a_session_that_is_not_transacted_refuses(context: CheckContext) -> None:
         context.session.rollback(redelivery_delay=0.0, deadline=context.deadline)
 
 
-# -- browsing ----------------------------------------------------------------------------------------------------------
+# -- browsing and inquiries --------------------------------------------------------------------------------------------
 
 
 @check("RA-7")
 def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> None:
-    sink = RecordingSink()
-    spec = ReceiverSpec(destination=context.queue, kind="browse")
-    if not context.capabilities.browse:
-        return  # the library never opens a browser on a backend without this capability
+    require(context.capabilities.browse, "browse")
     context.send("a", "b", "c")
-    browser = context.session.open_receiver(spec, sink, context.deadline)
+    browser, sink = context.open_receiver(kind="browse")
     browser.request(2)
     browser.drain(context.deadline)
     assert sink.bodies == ["a", "b"]
@@ -167,6 +176,21 @@ def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> N
     remaining = context.consume_remaining()
     assert remaining.bodies == ["a", "b", "c"]
     assert all(count in allowed_counts(context, 0) for count in remaining.counts)
+    context.send(*["more than a page"] * 120, persistent=False)
+    context.receive(min(120, context.capabilities.browse_limit or 120), kind="browse")
+
+
+@check("IF-7")
+def declared_inquiries_are_answered(context: CheckContext) -> None:
+    capabilities, transport = context.capabilities, context.transport
+    has_depth = capabilities.administration or capabilities.depth_inquiry
+    require(has_depth or capabilities.read_ahead_inquiry, "administration, depth_inquiry or read_ahead_inquiry")
+    context.send("a", "b")
+    if capabilities.read_ahead_inquiry:
+        assert transport.queue_read_ahead(context.queue, context.deadline) is not None
+    if has_depth:
+        statistics = transport.administration().statistics
+        context.wait_for(lambda: statistics(context.queue).messages_current == 2, "expected a depth of 2")
 
 
 # -- temporary queues --------------------------------------------------------------------------------------------------
@@ -174,19 +198,15 @@ def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> N
 
 @check("JM-6.2.2")
 def a_temporary_queue_is_its_connections_own(context: CheckContext) -> None:
-    try:
+    with optional_feature():
         queue = context.session.create_temporary("queue", context.deadline)
-    except UnsupportedFeatureError:
-        return
     other = context.open_session(context.connect())
     context.send("a", session=other, queue=queue)
     # Only some providers track which connection owns a temporary queue.
     with contextlib.suppress(InvalidDestinationError, IllegalStateError):
         context.open_receiver(session=other, queue=queue)[0].close(context.deadline)
-    receiver, sink = context.open_receiver(queue=queue)
-    receiver.request(1)
-    context.wait_for_arrivals(sink, 1)
-    receiver.settle(sink.arrivals, ACCEPT)
+    receiver, arrivals = context.receive(1, queue=queue)
+    receiver.settle(arrivals, ACCEPT)
     with pytest.raises(IllegalStateError):
         context.session.delete_temporary(queue, context.deadline)
     receiver.close(context.deadline)
