@@ -19,7 +19,9 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs" / "reference" / "api.md"
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _BEGINS = "## Contents\n"
-_DIRECTIVE = re.compile(r"^\.\. ([\w:]+):: ([\w.]+)(\(\))?\n(?:   :members:(.*\n(?:      .*\n)*)|\n   (.+))?", re.MULTILINE)
+_DIRECTIVE = re.compile(
+    r"^\.\. ([\w:]+):: ([\w.]+(?:\([^)]+\))?)(\(\))?\n(?:   :members:(.*\n(?:      .*\n)*)|\n   (.+))?", re.MULTILINE
+)
 
 
 def sections() -> list[str]:

@@ -167,6 +167,7 @@ class ReceiverSpec:
     """Whether to raise ConfigurationError instead of replacing a durable subscription that has another topic or selector."""
     no_local: bool = False
     pre_settled: bool = False
+    """Whether the broker removes each message before it arrives as settled. A backend may refuse this."""
     takes_all: bool = False
     """Whether the client settles every message on arrival, because it reads ahead from a non-persistent destination.
 
@@ -321,7 +322,7 @@ class Receiver(ABC):
         """Record whether the drained trigger is suspended, so that a cluster should route its messages elsewhere.
 
         Args:
-            is_suspended: False when the trigger resumes.
+            is_suspended: False when the trigger resumes. A history outage does not count as a suspension.
         """
 
     # Not abstract, because most backends need no override.
@@ -378,7 +379,7 @@ class Receiver(ABC):
         return None
 
     def drain(self, deadline: float | None) -> None:
-        """Cancel all demand and wait until the sink has every message in transit. Nothing more arrives before `request`.
+        """Deliver the available messages up to the demand, and cancel the remaining demand. Nothing more arrives before `request`.
 
         Args:
             deadline: The monotonic time at which to stop waiting.

@@ -1,0 +1,1 @@
+"""A jmsclient backend for Redis Streams. Read `transport.py` first."""
