@@ -102,6 +102,11 @@ LONG_RUNS = (
     "trigger/test_kill.py::*_when_the_worker_is_killed[*-redis-switching]",
     "worker/test_shared_resources.py::test_200_sending_triggers_*[outbox]",
     "worker/test_shared_resources.py::test_worker_with_client_id_*[outbox]",
+    # Installations and examples that examples/test_readmes.py also runs
+    "cli/test_installation.py::*",
+    "examples/test_examples.py::test_bank_example_*",
+    "examples/test_examples.py::test_java_producer_*",
+    "examples/test_flask_shop.py::*",
     # Checks of the checks: planted faults, the benchmarks and the watchdog
     "scenarios/simulation/test_simulation.py::test_simulation_finds_planted_fault*",
     "benchmarks/test_bench.py::test_against_*",
