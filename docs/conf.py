@@ -36,11 +36,13 @@ def keep_attribute_summary(app, what, name, obj, options, lines):
 
 
 def add_navigation(app, docname, source):
-    """Derive the sidebar from the table of links in index.md, so that the page itself stays plain Markdown."""
+    """Derive the sidebar from the links in the index pages, so that those pages stay plain Markdown."""
     parts = {"reference/api": [("", ["api/index"])]}.get(docname, [])
     if docname == "index":
         rows = re.findall(r"^\| (.+?) \| (\[.+) \|$", source[0], re.MULTILINE)
         parts = [(f":caption: {caption}\n", re.findall(r"\]\((.+?)\.md\)", links)) for caption, links in rows]
+    elif re.fullmatch(r"contributing/(\w+/)?index", docname):
+        parts = [("", re.findall(r"^- \[.+\]\((.+)\.md\)$", source[0], re.MULTILINE))]
     for caption, pages in parts:
         source[0] += f"\n```{{toctree}}\n:hidden:\n{caption}\n" + "\n".join(pages) + "\n```\n"
 

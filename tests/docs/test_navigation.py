@@ -34,6 +34,12 @@ def test_index_links_every_page() -> None:
     assert sorted(linked) == sorted({*PAGES, DOCS / "contributing" / "index.md"} - {DOCS / "index.md"})
 
 
+def test_contributors_indexes_link_their_pages_in_plain_markdown() -> None:
+    for index in (DOCS / "contributing").rglob("index.md"):
+        linked = {index.parent / target for target in re.findall(r"\]\((.+?)\)", index.read_text(encoding="utf-8"))}
+        assert {*index.parent.glob("*.md"), *index.parent.glob("*/index.md")} - linked == {index}
+
+
 def test_pages_include_no_files() -> None:
     """An include shows nothing in plain Markdown."""
     assert [page.name for page in PAGES if re.search(r"\{(literal)?include\}", page.read_text(encoding="utf-8"))] == []
