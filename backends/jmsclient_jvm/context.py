@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -37,7 +37,7 @@ from jmsclient_jvm.errors import (
 )
 from jmsclient_jvm.factory import api_package, class_names, configure_factory, create_factory, open_naming
 from jmsclient_jvm.profiles import profile_for_factory, profile_for_scheme
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import PrefetchSize, Profile
 from jmsclient_jvm.refusals import SendRefusals
 from jmsclient_jvm.runtime import attach_thread, detach_thread
 from jmsclient_jvm.session_supply import SessionSupply
@@ -67,6 +67,7 @@ class JvmContext:
         self.failure: str | None = None
         self.pending: set[SignalSafeFuture[Any]] = set()
         self.sessions = SessionSupply(self)
+        self.prefetching_factory = cache(self._create_prefetching_factory)
         self.has_contacted_broker = False
         self.has_warned_of_prefetch = False
         self.refusals = SendRefusals(self.clock)
@@ -209,9 +210,8 @@ class JvmContext:
         """The `MessageWriter.java` of this connection's senders. It has no state, so they share it."""
         return jpype.JClass("jmsclient.MessageWriter")(self.api.Message.class_)
 
-    @cached_property
-    def prefetching_factory(self) -> Any:
-        """A second connection factory with the client's prefetch turned on.
+    def _create_prefetching_factory(self, size: PrefetchSize) -> Any:
+        """Return a second connection factory with the client's prefetch turned on.
 
         It is None if the profile cannot turn prefetch on, or if the main factory already prefetches.
         """
@@ -222,13 +222,13 @@ class JvmContext:
         identity_hash = jpype.JClass("java.lang.System").identityHashCode
         if identity_hash(factory) == identity_hash(self.factory):
             return None
-        configure_factory(factory, self.profile, self.settings.properties, prefetch=True)
+        configure_factory(factory, self.profile, self.settings.properties, prefetch=size)
         self.profile.secure(factory, self.endpoint)
         return factory if self.profile.prefetches(factory) else None
 
-    def connect_prefetching(self) -> Any:
+    def connect_prefetching(self, size: PrefetchSize) -> Any:
         """Open a second connection from `prefetching_factory`. Close it with `close_connection`. Raises Java exceptions."""
-        connection = self._create_connection(self.prefetching_factory)
+        connection = self._create_connection(self.prefetching_factory(size))
         self.dependents.add(connection)
         try:
             self._start(connection)

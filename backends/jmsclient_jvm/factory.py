@@ -11,7 +11,7 @@ import jpype
 from jmsclient.errors import ConfigurationError, describe_error
 from jmsclient_jvm.beans import set_property
 from jmsclient_jvm.errors import MissingRequirementError
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import PrefetchSize, Profile
 
 
 def open_naming(environment: Mapping[str, str]) -> Any:
@@ -59,7 +59,9 @@ def api_package(factory: Any) -> Any:
     raise ConfigurationError(f"{type(factory).__name__} is not a JMS ConnectionFactory; check the factory parameter")
 
 
-def configure_factory(factory: Any, profile: Profile, properties: Mapping[str, str], *, prefetch: bool = False) -> None:
+def configure_factory(
+    factory: Any, profile: Profile, properties: Mapping[str, str], *, prefetch: PrefetchSize | None = None
+) -> None:
     """Apply the profile's defaults and the user's properties.
 
     The broker URL is set first, because it may reset other properties.
@@ -69,7 +71,7 @@ def configure_factory(factory: Any, profile: Profile, properties: Mapping[str, s
         set_property(factory, name, properties[name])
     profile.configure(factory)
     if prefetch:
-        profile.enable_prefetch(factory)
+        profile.enable_prefetch(factory, prefetch)
     for name, value in properties.items():
         if name not in urls:
             set_property(factory, name, value)

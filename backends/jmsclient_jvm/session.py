@@ -30,6 +30,7 @@ from jmsclient_jvm.errors import AddressFullError, AddressMissingError, Publishi
 from jmsclient_jvm.receivers.automatic import AutoAcknowledgeReceiver, BrowsingReceiver, ListeningReceiver, TopicReceiver
 from jmsclient_jvm.receivers.base import PollingReceiver
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
+from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.pooled import PooledReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
 from jmsclient_jvm.receivers.shared_session import SharedSessionReceiver
@@ -106,7 +107,7 @@ class JvmSession(TransportSession):
         if (spec.pre_settled or spec.takes_all) and needs_listener:
             return ListeningReceiver(context, spec, sink)
         if spec.read_ahead and not spec.pre_settled and spec.kind != "topic":
-            return ReadAheadReceiver(context, spec, sink)
+            return (ConcurrentReadAheadReceiver if spec.concurrency > 1 else ReadAheadReceiver)(context, spec, sink)
         if spec.pre_settled or spec.takes_all:
             return AutoAcknowledgeReceiver(context, spec, sink)
         if spec.kind == "topic":

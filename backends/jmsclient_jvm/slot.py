@@ -17,6 +17,7 @@ from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import AUTO, CLIENT, TRANSACTED, JvmContext
 from jmsclient_jvm.errors import HandleLimitError, PublishingPausedError
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.base import PrefetchSize
 from jmsclient_jvm.session_supply import Shrink
 
 T = TypeVar("T")
@@ -203,6 +204,7 @@ class ConsumerSlot(Slot):
     """A session with at most one consumer. `lock` is held around Java calls."""
 
     acknowledges_individually = False
+    prefetch: PrefetchSize | None = None
 
     def __init__(self, context: JvmContext, mode: int, session: Any = None) -> None:
         super().__init__(context, mode, session)
@@ -239,8 +241,8 @@ class ConsumerSlot(Slot):
 class PrefetchingSlot(ConsumerSlot):
     """A session on a connection of its own, on which the client prefetches. The constructor raises Java exceptions."""
 
-    def __init__(self, context: JvmContext, mode: int) -> None:
-        self._connection = context.connect_prefetching()
+    def __init__(self, context: JvmContext, mode: int, size: PrefetchSize) -> None:
+        self.prefetch, self._connection = size, context.connect_prefetching(size)
         try:
             super().__init__(context, mode, context.create_session(mode, self._connection))
             self.acknowledges_individually = mode not in (TRANSACTED, AUTO, CLIENT)

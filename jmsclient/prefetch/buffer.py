@@ -382,6 +382,11 @@ class Buffer:
         """The total size of the buffered messages in bytes."""
         return sum(map(_size, self.queue.copy()))
 
+    @property
+    def finished(self) -> int:
+        """The number of messages that have left the buffer for good, and are no longer being processed."""
+        return self.fetched - len(self.queue) - len(self.checked_out) - self.released
+
     def oldest_age(self, now: float) -> float:
         """Return the seconds that the first message has been buffered, or 0.0 if the buffer is empty.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
@@ -134,6 +135,23 @@ class PositionStore(Protocol):
         """
 
 
+class BufferState(Protocol):
+    """The client's buffer, for a backend that has to size a buffer of its own. Any thread may read it."""
+
+    window: int
+    """The limit on buffered messages."""
+    window_bytes: int
+    """The same limit in bytes."""
+    queue: deque[Arrival]
+    """The buffered messages."""
+    checked_out: dict[int, Arrival]
+    """The messages that a trigger is processing."""
+
+    @property
+    def finished(self) -> int:
+        """The number of messages that the application has finished with so far."""
+
+
 SubscriptionKind = Literal["queue", "topic", "durable", "shared", "shared_durable", "browse"]
 
 
@@ -189,6 +207,8 @@ class ReceiverSpec:
 
     `Receiver.default_read_ahead` can still turn read ahead on or off once the receiver is open.
     """
+    buffer: BufferState | None = field(default=None, compare=False, repr=False)
+    """The buffer that gets the messages."""
     pool_role: Literal["first", "spare"] | None = None
     """The receiver's role in a pool of receivers on one source, or None outside a pool.
 

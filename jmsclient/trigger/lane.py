@@ -131,7 +131,7 @@ class Lane:
             consumers = consumers and replace(consumers, may_share=window.may_share)
             if declaration.concurrency > 1 and not capabilities.pipelines_sends:
                 publisher.queue.overlap_batches(declaration.concurrency)
-        spec = replace(spec, consumers=consumers)
+        spec = replace(spec, consumers=consumers, buffer=intake.buffer)
         if declaration.subscription is not None and declaration.destination.offset is not None:
             self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:

@@ -13,6 +13,7 @@ from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.context import TRANSACTED
 from jmsclient_jvm.receivers import pump
 from jmsclient_jvm.receivers.concurrent import ConcurrentReceiver
+from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.ledger import SessionRecord
 from jmsclient_jvm.receivers.pooled import PooledReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
@@ -23,7 +24,7 @@ from jmsclient_jvm.slot import Slot
 from tests.support.fake_jms import FakeContext, FakeProvider, FakePump
 from tests.support.random_cases import tries
 
-KINDS = ["serial", "ordered", "concurrent", "batch", "transacted", "read ahead"]
+KINDS = ["serial", "ordered", "concurrent", "batch", "transacted", "read ahead", "concurrent read ahead"]
 each_kind = pytest.mark.parametrize("kind", KINDS)
 
 
@@ -34,18 +35,22 @@ class Trigger:
         self.provider, self.unsettled, self.transaction = provider, [], None
         self.context = context = FakeContext(provider, 100)
         self.window = 1 if kind in ("serial", "transacted") else 4
-        plan = ConsumerPlan(handlers=self.window, limit=2 * self.window, groups="possible", may_share=lambda: may_share)
+        groups = "ignored" if kind == "concurrent read ahead" else "possible"
+        plan = ConsumerPlan(handlers=self.window, limit=2 * self.window, groups=groups, may_share=lambda: may_share)
         settings = {
             "concurrent": {"concurrency": 4},
             "batch": {"group_size": lambda: 4},
             "transacted": {"pool_role": "first"},
             "read ahead": {"read_ahead": True},
+            "concurrent read ahead": {"read_ahead": True, "concurrency": 4},
             "durable": {"kind": "durable", "consumers": None},
         }
         spec = ReceiverSpec(destination=Queue("orders"), **{"consumers": plan, **settings.get(kind, {})})
         if kind == "transacted":
             self.transaction = Transaction(Slot(context, TRANSACTED))
             self.receiver = TransactedReceiver(self.transaction, spec, self)
+        elif kind == "concurrent read ahead":
+            self.receiver = ConcurrentReadAheadReceiver(context, spec, self, FakePump)
         elif kind in ("concurrent", "batch"):
             self.receiver = ConcurrentReceiver(context, spec, self, FakePump)
         else:
@@ -138,7 +143,7 @@ def test_message_that_a_consumer_has_fetched_after_a_timeout_is_not_overtaken(mo
     assert [arrival.content.body() for arrival in trigger.unsettled] == list("0123")
 
 
-@pytest.mark.parametrize("kind", ["ordered", "concurrent", "read ahead"])
+@pytest.mark.parametrize("kind", ["ordered", "concurrent", "read ahead", "concurrent read ahead"])
 @pytest.mark.parametrize(("awaited", "is_enough"), [(4, True), (5, False)])
 def test_trigger_opens_the_consumers_that_dispatch_needs_or_warns(monkeypatch, caplog, kind, awaited, is_enough):
     provider = FakeProvider(monkeypatch, Random(1), 1, {}, consumers_before_dispatch=awaited)

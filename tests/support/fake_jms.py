@@ -12,9 +12,21 @@ from jmsclient.testing import ManualClock
 from jmsclient_jvm.context import TRANSACTED, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
-from jmsclient_jvm.receivers import base, concurrent, pooled, read_ahead, settling, shared_session, slot_pool, transacted
+from jmsclient_jvm.receivers import (
+    base,
+    concurrent,
+    concurrent_read_ahead,
+    pooled,
+    read_ahead,
+    settling,
+    shared_session,
+    slot_pool,
+    transacted,
+)
 from jmsclient_jvm.receivers.pump import TaskResult
 from jmsclient_jvm.session_supply import SessionSupply
+
+INDIVIDUAL = 101
 
 
 class FakeProvider:
@@ -27,7 +39,8 @@ class FakeProvider:
         self.groups, self.traits, self.owners = groups, QueueTraits(max_consumers, **traits), {}
         self.random, self.failures, self.consumers = random, failures, set()
         self.opened = self.abandoned = 0  # the consumers that were created, and the times that the queue lost its last one
-        self.expiration = None
+        self.expiration, self.non_persistent = None, set()
+        self.prefetches = []  # the size of each second connection so far
         self.overfetches = False  # whether a consumer that has had a timeout takes a further message into its buffer
         self.queue, self.consumed, self.accepted = list(range(count)), [], set()
         self.counts = defaultdict(int)
@@ -37,8 +50,21 @@ class FakeProvider:
         monkeypatch.setattr(SerialExecutor, "post_later", lambda *arguments: self._post_later(*arguments))
         resolved = {"_source": None, "_selector": None}
         monkeypatch.setattr(base.PollingReceiver, "_resolve", lambda self, _: vars(self).update(resolved, _decoder=FakeDecoder()))
-        for module in (base, concurrent, pooled, read_ahead, shared_session, slot_pool, settling, transacted):
-            monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
+        for module in (
+            base,
+            concurrent,
+            concurrent_read_ahead,
+            pooled,
+            read_ahead,
+            shared_session,
+            slot_pool,
+            settling,
+            transacted,
+        ):
+            monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=self.sleep))
+
+    def sleep(self, seconds):
+        self.now += seconds
 
     def post(self, thread, context, task):
         context.check()
@@ -109,11 +135,17 @@ class FakeConsumer:
         number = provider.queue.pop(0)
         if provider.overfetches and self.has_timed_out and provider.queue:
             self.buffer.append(provider.queue.pop(0))
+        while len(self.buffer) < self.session.prefetch and provider.queue:
+            self.buffer.append(provider.queue.pop(0))
         self.session.held.append(number)
         provider.counts[number] += 1
         provider.accepted.discard(number)
         provider.may_fail("receive")  # the session keeps the message, unseen
-        headers = {"message_id": f"ID:{number}", "expiration": provider.expiration, "persistent": True}
+        headers = {
+            "message_id": f"ID:{number}",
+            "expiration": provider.expiration,
+            "persistent": number not in provider.non_persistent,
+        }
         return PlainContent(kind="text", body=str(number), properties={"JMSXGroupID": group}, **headers), provider.counts[number]
 
 
@@ -125,13 +157,22 @@ class FakeDecoder:
         self.may_have_timed_out |= received is None
         return received
 
-    def receive_non_persistent(self, consumer, *_, **__):
-        return [received] if (received := self.receive(consumer)) else []
+    def receive_non_persistent(self, consumer, limit, **_):
+        batch, self.failure = [], None
+        try:
+            while len(batch) < limit and not (batch and batch[-1][0].persistent) and (received := self.receive(consumer)):
+                batch.append(received)
+        except JmsClientError as error:
+            if not batch:
+                raise
+            self.failure = error
+        return batch
 
 
 class FakeSession:
-    def __init__(self, provider, context):
-        self.provider, self.context, self.held = provider, context, []
+    def __init__(self, provider, context, mode=TRANSACTED, prefetch=0):
+        self.provider, self.context, self.held, self.prefetch = provider, context, [], prefetch
+        self.is_individual = mode == INDIVIDUAL
         provider.sessions.append(self)
 
     def createConsumer(self, *_):
@@ -143,9 +184,11 @@ class FakeSession:
     def commit(self):
         provider = self.provider
         provider.may_fail("commit")
-        provider.violations += [f"{number} was committed unaccepted" for number in self.held if number not in provider.accepted]
-        provider.consumed += self.held
-        self.held = []
+        consumed = [number for number in self.held if number in provider.non_persistent or not self.is_individual]
+        unaccepted = set(consumed) - provider.accepted - provider.non_persistent
+        provider.violations += [f"{number} was committed unaccepted" for number in unaccepted]
+        provider.consumed += consumed
+        self.held = self.held[len(consumed) :]
 
     def rollback(self):
         self.provider.may_fail("rollback")
@@ -160,9 +203,9 @@ class FakeSession:
         self.end()
 
     def end(self):
-        self._return_messages()
         for consumer in [consumer for consumer in self.provider.consumers if consumer.session is self]:
             consumer.close()
+        self._return_messages()
         if self in self.provider.sessions:
             self.provider.sessions.remove(self)
 
@@ -173,12 +216,19 @@ class FakeContext(JvmContext):
         self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
         self.profile.queue_traits = lambda *_: provider.traits
         self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
-        self.pool_ties, self.prefetching_factory, self.profile.overfetches_after_timeout = {}, None, True
+        self.pool_ties, self.prefetching_factory, self.profile.overfetches_after_timeout = {}, lambda _: None, True
         self.failure, self.pending, self.sending, self._ended = None, set(), set(), threading.Lock()
         self.prefetches, self.has_transactions, self.receive_mode, self.poll_milliseconds = False, True, TRANSACTED, 100
 
-    def create_session(self, mode):
-        return FakeSession(self.provider, self)
+    def create_session(self, mode, connection=None):
+        return FakeSession(self.provider, self, mode, connection.messages if connection else 0)
+
+    def connect_prefetching(self, size):
+        self.provider.prefetches.append(size)
+        return size
+
+    def close_connection(self, _):
+        pass
 
     def _on_lost(self, _):
         for session in [session for session in self.provider.sessions if session.context is self]:
@@ -187,6 +237,8 @@ class FakeContext(JvmContext):
 
 class FakePump:
     """Runs each task's commit and receive as separate steps, as `SessionPump.java` does on its threads."""
+
+    takes, fastest_commit = False, 0.001
 
     def __init__(self, context, _):
         self._context, self._provider = context, context.provider
@@ -210,14 +262,21 @@ class FakePump:
 
     def _receive(self, task):
         task, messages, failure = self._committed.pop(task.record, task), [], None
+        is_taken = False
         try:
             while len(messages) < task.limit and (received := task.record.session.consumer.receive()):
                 messages.append(received)
+                if self.takes and received[0].persistent:
+                    break
+            if self.takes and messages and not messages[-1][0].persistent:
+                taken, messages = messages, []
+                task.record.session.session.commit()
+                messages, is_taken = taken, True
             if not messages and self._commits_if_empty.pop(task.record):
                 task.record.session.session.commit()
         except JmsClientError as error:
             failure = error
-        self._results.append(TaskResult(task, messages, not messages, receive_error=failure))
+        self._results.append(TaskResult(task, messages, not messages, receive_error=failure, is_taken=is_taken))
 
     def collect(self, *, lingers, reports_commits):
         results, self._results = self._results, []

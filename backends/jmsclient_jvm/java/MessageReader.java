@@ -109,7 +109,7 @@ public final class MessageReader {
      */
     public byte[] receiveMany(Object source, long milliseconds, int limit, boolean endsAtPersistent, String acknowledge)
             throws Exception {
-        BooleanSupplier isLast = () -> endsAtPersistent && !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"));
+        BooleanSupplier isLast = () -> endsAtPersistent && isPersistent();
         return receiveMany(source, milliseconds, limit, isLast, acknowledge, BATCH_GAP_MILLISECONDS, MAX_BATCH_NANOSECONDS);
     }
 
@@ -146,6 +146,10 @@ public final class MessageReader {
             }
         }
         return end();
+    }
+
+    boolean isPersistent() {
+        return !NON_PERSISTENT.equals(optional("getJMSDeliveryMode"));
     }
 
     /** Encodes one message. */

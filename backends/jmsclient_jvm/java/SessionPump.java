@@ -21,14 +21,15 @@ import java.util.concurrent.TimeUnit;
  */
 public final class SessionPump {
     /** The flags of a task. */
-    private static final int COMMIT_FIRST = 1, COMMIT_IF_EMPTY = 2;
+    private static final int COMMIT_FIRST = 1, COMMIT_IF_EMPTY = 2, TAKE = 4;
     /** The flags of a result. */
-    private static final int COMMIT_FAILED = 1, RECEIVE_FAILED = 2, TIMED_OUT = 4, STILL_POLLING = 8;
+    private static final int COMMIT_FAILED = 1, RECEIVE_FAILED = 2, TIMED_OUT = 4, STILL_POLLING = 8, TAKEN = 16;
     private static final long IDLE_SECONDS = 10, LINGER_MILLISECONDS = 2, CLOSE_SECONDS = 1;
     /** The size at which `collect` leaves further results to its next call, so that it never copies many large messages at once. */
     private static final int MAX_COLLECTED_BYTES = 1 << 20;
     private static final byte[] NO_MESSAGES = {};
 
+    public volatile double fastestCommit = Double.POSITIVE_INFINITY;
     private final Method commit, acknowledge;
     private final boolean canWait;
     private final ExecutorService threads =
@@ -133,9 +134,21 @@ public final class SessionPump {
             }
             failed = RECEIVE_FAILED;
             if (limit > 0) {
-                messages = source.reader.receiveGroup(source.consumer, canWait ? pollMilliseconds : 0, limit);
+                boolean takes = (flags & TAKE) != 0;
+                long timeout = canWait ? pollMilliseconds : 0;
+                messages = takes ? source.reader.receiveMany(source.consumer, timeout, limit, true, null)
+                    : source.reader.receiveGroup(source.consumer, timeout, limit);
                 if (limit > 1 || source.reader.racedTimeout) result = TIMED_OUT;
                 if (source.reader.failure != null) throw source.reader.failure;
+                if (takes && messages != null && !source.reader.isPersistent()) {
+                    byte[] taken = messages;
+                    messages = null;  // in case the commit fails
+                    long start = System.nanoTime();
+                    settle(source);
+                    fastestCommit = Math.min(fastestCommit, (System.nanoTime() - start) / 1e9);
+                    messages = taken;
+                    result |= TAKEN;
+                }
                 if (messages == null && (flags & COMMIT_IF_EMPTY) != 0) commit(source);
                 if (messages == null && !canWait) Thread.sleep(pollMilliseconds);
             }
@@ -146,9 +159,13 @@ public final class SessionPump {
         publish(id, result, messages == null ? NO_MESSAGES : messages);
     }
 
-    private void commit(Source source) throws Exception {
+    private void settle(Source source) throws Exception {
         if (source.transactedSession != null) MessageReader.invoke(commit, source.transactedSession);
         else MessageReader.invoke(acknowledge, source.reader.message);
+    }
+
+    private void commit(Source source) throws Exception {
+        settle(source);
         source.reader.messages.clear();  // an idle session would otherwise keep them on the heap
         source.reader.message = null;
     }

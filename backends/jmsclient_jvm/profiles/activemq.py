@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import re
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -27,7 +28,7 @@ from jmsclient.events import emit
 from jmsclient.transport.capabilities import GROUP_ID, Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.errors import RoomAvailableError, SendRefusedAtCommitError, causes, describe, standard_error
-from jmsclient_jvm.profiles.base import Profile, QueueTraits
+from jmsclient_jvm.profiles.base import PrefetchSize, Profile, QueueTraits
 from jmsclient_jvm.tls.failures import handshake_error, tls_error
 from jmsclient_jvm.tls.settings import TlsSettings, pop_tls_settings
 from jmsclient_jvm.tls.stores import STORE_TYPE, KeyStores
@@ -148,7 +149,8 @@ class ArtemisProfile(_ActiveMqProfile):
             for kind, store in (("trustStore", stores.trust), ("keyStore", stores.keys)):
                 if store is not None:
                     path = Path(self._store_folder.name, f"{kind}.p12")
-                    path.write_bytes(stores.encoded(store))
+                    if not path.exists():  # another factory may be reading it
+                        path.write_bytes(stores.encoded(store))
                     options.putAll({f"{kind}Path": str(path), f"{kind}Type": STORE_TYPE, f"{kind}Password": stores.password})
         except OSError as error:
             raise ConfigurationError(f"ca_file and cert_file need a writable temporary folder ({error}); set TMPDIR") from error
@@ -161,8 +163,8 @@ class ArtemisProfile(_ActiveMqProfile):
         factory.setConsumerWindowSize(0)
         factory.setReconnectAttempts(0)
 
-    def enable_prefetch(self, factory: Any) -> None:
-        factory.setConsumerWindowSize(1 << 20)
+    def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
+        factory.setConsumerWindowSize(size.bytes)
 
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getConsumerWindowSize())
@@ -268,8 +270,21 @@ class OpenWireProfile(_ActiveMqProfile):
         policy.setInitialRedeliveryDelay(0)
         policy.setRedeliveryDelay(0)
 
-    def enable_prefetch(self, factory: Any) -> None:
-        factory.getPrefetchPolicy().setQueuePrefetch(1000)
+    def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
+        factory.getPrefetchPolicy().setQueuePrefetch(size.messages)
+
+    def prepare_ordered_close(self, session: Any, consumer: Any, source: Any, limit: int) -> None:
+        """Fetch the messages that earlier consumers returned, because Classic would put this consumer's messages behind them."""
+        consumer = jpype.JObject(consumer, "org.apache.activemq.ActiveMQMessageConsumer")
+        if (size := consumer.getPrefetchNumber()) < limit:
+            control = jpype.JClass("org.apache.activemq.command.ConsumerControl")()
+            control.setConsumerId(consumer.getConsumerId())
+            control.setDestination(source)
+            control.setPrefetch(limit)
+            jpype.JObject(session, "org.apache.activemq.ActiveMQSession").syncSendPacket(control)
+            deadline = time.monotonic() + 2 * self.poll_interval
+            while consumer.getMessageSize() <= size and time.monotonic() < deadline:  # the broker assigns them all at once
+                time.sleep(0.002)
 
     def prefetches(self, factory: Any) -> bool:
         return bool(factory.getPrefetchPolicy().getQueuePrefetch())

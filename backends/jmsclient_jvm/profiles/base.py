@@ -25,6 +25,16 @@ class QueueTraits(NamedTuple):
     """Whether each new consumer makes the broker assign all message groups again."""
 
 
+class PrefetchSize(NamedTuple):
+    """The size of a Java client's prefetch. Each client counts only one of the two."""
+
+    messages: int
+    bytes: int
+
+
+FULL_PREFETCH = PrefetchSize(1000, 1 << 20)
+
+
 class Profile:
     """Adapts one connection to its vendor. All methods except `parameters` run on threads that may call Java."""
 
@@ -42,6 +52,7 @@ class Profile:
     error_destination: ClassVar[Destination | None] = Queue("DLQ")
     max_sessions: ClassVar[int] = 256
     """The default limit of JMS sessions, and so of unsettled messages, per receiver."""
+    max_transaction_size: ClassVar[int | None] = None
     poll_interval: ClassVar[float] = 0.1
     """The default duration of one `receive` call in seconds. Closing a consumer may take this long."""
     can_wait: ClassVar[bool] = True
@@ -88,8 +99,11 @@ class Profile:
     def configure(self, factory: Any) -> None:
         """Turn the client's prefetch and reconnection off. The URL's `set.*` parameters are applied afterwards."""
 
-    def enable_prefetch(self, factory: Any) -> None:
+    def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
+
+    def prepare_ordered_close(self, session: Any, consumer: Any, source: Any, limit: int) -> None:
+        """Make sure that closing a prefetching consumer keeps the queue's order. No prefetch has held more than `limit`."""
 
     def secure(self, factory: Any, endpoint: Endpoint) -> None:
         """Apply the URL's TLS files to a factory whose `set.*` parameters are applied. Raises ConfigurationError."""

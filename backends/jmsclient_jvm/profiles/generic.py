@@ -9,14 +9,14 @@ from typing import Any
 import jpype
 
 from jmsclient_jvm.beans import set_property
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import PrefetchSize, Profile
 
 KNOWN_PREFETCH_SETTINGS = {
-    "prefetchPolicy.queuePrefetch": 1000,
-    "prefetchPolicy.durableTopicPrefetch": 1000,
-    "consumerWindowSize": 1 << 20,
+    "prefetchPolicy.queuePrefetch": "messages",
+    "prefetchPolicy.durableTopicPrefetch": "messages",
+    "consumerWindowSize": "bytes",
 }
-"""The prefetch settings that a value of 0 is known to turn off, each with the value that turns prefetch on.
+"""The prefetch settings that a value of 0 is known to turn off, each with its unit.
 
 Qpid JMS, HornetQ and their forks have these settings.
 """
@@ -34,9 +34,9 @@ class GenericProfile(Profile):
         """Recognise Qpid JMS and HornetQ by their settings. Most of their brokers have message groups."""
         return bool(KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory))
 
-    def enable_prefetch(self, factory: Any) -> None:
+    def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
         for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
-            set_property(factory, name, str(KNOWN_PREFETCH_SETTINGS[name]))
+            set_property(factory, name, str(getattr(size, KNOWN_PREFETCH_SETTINGS[name])))
 
     def prefetches(self, factory: Any) -> bool:
         values = [value for name, value in prefetch_settings(factory).items() if name in KNOWN_PREFETCH_SETTINGS]

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from jmsclient.errors import InvalidDestinationError, JmsClientError
-from jmsclient_jvm.profiles.base import Profile
+from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize, Profile
 
 _PREFETCH_PROPERTY = "imqConsumerFlowLimitPrefetch"
 _DELETED = re.compile(r"SEND_REPLY.*Unknown Destination:|\[C4076\].* temporary_destination://")
@@ -19,6 +19,7 @@ class OpenMqProfile(Profile):
     packages = ("com.sun.messaging.",)
     null_text = ""  # OpenMQ delivers an empty text as null
     has_binary_ids = False  # OpenMQ stores them as text, and logs a warning if it is asked for a missing one
+    max_transaction_size = 100  # the default of imq.transaction.consumer.maxNumMsgs
     short_waits_keep_order = True
     new_consumer_takes_message = True
 
@@ -27,9 +28,11 @@ class OpenMqProfile(Profile):
             factory.setProperty(_PREFETCH_PROPERTY, "false")
             factory.setProperty("imqReconnectEnabled", "false")
 
-    def enable_prefetch(self, factory: Any) -> None:
+    def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
         if not factory.isReadOnly():
             factory.setProperty(_PREFETCH_PROPERTY, "true")
+            if size != FULL_PREFETCH:
+                factory.setProperty("imqConsumerFlowLimit", str(size.messages))
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return InvalidDestinationError(f"{text}; check the name, or create it on the broker") if _DELETED.search(text) else None

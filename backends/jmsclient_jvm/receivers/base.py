@@ -35,6 +35,7 @@ from jmsclient_jvm.codec.destinations import is_temporary, to_java
 from jmsclient_jvm.codec.encoding import encode_selector
 from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.executor import SerialExecutor
+from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize, QueueTraits
 from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.receivers.consumer_rules import Occasion, closing_occasions
 from jmsclient_jvm.receivers.ties import (
@@ -81,6 +82,7 @@ class PollingReceiver(Receiver):
         self.is_disposed = False
         self._context = context
         self._sink = sink
+        self._max_batch = context.profile.max_transaction_size or MAX_BATCH
         self._lock = threading.Lock()  # guards the counters here and in subclasses; never held during a Java call
         self._total_requested = 0
         self._total_served = 0
@@ -257,7 +259,7 @@ class PollingReceiver(Receiver):
         return self._total_requested > self._total_served and not (self.is_closed or self._is_backing_off) and self._can_fetch()
 
     def _batch_size(self) -> int:
-        return max(1, min(self._total_requested - self._total_served, MAX_BATCH))
+        return max(1, min(self._total_requested - self._total_served, self._max_batch))
 
     def _end_demand(self, requested: int) -> None:
         with self._lock:
@@ -268,18 +270,21 @@ class PollingReceiver(Receiver):
         with self._lock:
             has_demand = self._has_demand()
         if has_demand:
-            try:
-                self._fetch()
-            except Exception as error:  # noqa: BLE001  # the error is logged, or reported as a lost connection
-                self._fail(self._diagnose(error))
-            else:
-                if self._problem is not None:
-                    self._clear_problem()
+            self._attempt(self._fetch)
         with self._lock:
             self._is_polling = self._has_demand()
             if self._is_polling:
                 self.executor.post(self._poll)
         self._watch_for_neglect()
+
+    def _attempt(self, fetch: Callable[[], None]) -> None:
+        try:
+            fetch()
+        except Exception as error:  # noqa: BLE001  # the error is logged, or reported as a lost connection
+            self._fail(self._diagnose(error))
+        else:
+            if self._problem is not None:
+                self._clear_problem()
 
     def _watch_for_neglect(self) -> None:
         ties = self.ties
@@ -354,13 +359,15 @@ class PollingReceiver(Receiver):
             self._inspect_source(session)
         return consumer
 
-    def _inspect_source(self, session: Any) -> None:
-        context, traits = self._context, None
+    def _source_traits(self, session: Any) -> QueueTraits | None:
         with suppress(jpype.JException, AttributeError, TypeError):  # the client is older or wrapped, or the user lacks a right
-            traits = context.profile.queue_traits(session, self._source, self.spec.name, context.connection.getClientID())
-        self.ties.set_traits(traits, time.monotonic())
+            return self._context.profile.queue_traits(session, self._source, self.spec.name, self._context.connection.getClientID())
+        return None
+
+    def _inspect_source(self, session: Any) -> None:
+        self.ties.set_traits(self._source_traits(session), time.monotonic())
         if count := self.ties.placeholders(time.monotonic()):
-            self._placeholders = slot = ConsumerSlot(context, AUTO)
+            self._placeholders = slot = ConsumerSlot(self._context, AUTO)
             with suppress(jpype.JException, JmsClientError):  # other consumers have filled the queue's places
                 for _ in range(count):
                     self._create_consumer(slot.session)
@@ -435,11 +442,11 @@ class PollingReceiver(Receiver):
 
     def _can_use_second_connection(self) -> bool:
         """Return whether read ahead can get the client's prefetch from a second connection."""
-        return not (self.spec.no_local or self._is_temporary) and self._context.prefetching_factory is not None
+        return not (self.spec.no_local or self._is_temporary) and self._context.prefetching_factory(FULL_PREFETCH) is not None
 
-    def _open_prefetching_slot(self, mode: int) -> PrefetchingSlot | None:
+    def _open_prefetching_slot(self, mode: int, size: PrefetchSize = FULL_PREFETCH) -> PrefetchingSlot | None:
         try:
-            return PrefetchingSlot(self._context, mode)
+            return PrefetchingSlot(self._context, mode, size)
         except jpype.JException as error:
             address, reason = self.spec.destination.address, self._context.translate(error)
             text = f"read ahead from {display_name(address)} is slower, because a second connection was refused: {reason}"

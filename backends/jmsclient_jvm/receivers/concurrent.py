@@ -21,7 +21,6 @@ from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
-from jmsclient_jvm.receivers.base import MAX_BATCH
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.pump import Pump, TaskResult
 from jmsclient_jvm.receivers.scheduler import Plan, SessionScheduler, Task
@@ -140,7 +139,16 @@ class ConcurrentReceiver(SettlingReceiver):
             (self._dispatcher if self._is_polling else self.executor).post(self._dispatch)
 
     def _group_size(self) -> int:
-        return min(MAX_BATCH, self.spec.group_size()) if self.spec.group_size and self._context.has_transactions else 1
+        return min(self._max_batch, self.spec.group_size()) if self.spec.group_size and self._context.has_transactions else 1
+
+    def _may_poll(self) -> bool:
+        return True
+
+    def _can_grow(self) -> bool:
+        return self._pool.can_grow
+
+    def _has_work(self) -> bool:
+        return not self._scheduler.is_idle
 
     def _dispatch(self) -> None:
         """Start the operations that are due."""
@@ -151,13 +159,13 @@ class ConcurrentReceiver(SettlingReceiver):
         max_in_use = 1 if sessions.has_shortage else needed if sessions.is_contended else math.inf
         with self._lock:
             self._is_dispatch_queued = False
-            demand = self._total_requested - self._total_served if self._has_demand() else 0
+            demand = self._total_requested - self._total_served if self._has_demand() and self._may_poll() else 0
             plan = self._scheduler.plan(
-                demand, time.monotonic(), group_size=group_size, max_in_use=max_in_use, can_grow=self._pool.can_grow
+                demand, time.monotonic(), group_size=group_size, max_in_use=max_in_use, can_grow=self._can_grow()
             )
-            if not (self._is_polling or self._scheduler.is_idle):
+            if not self._is_polling and self._has_work():
                 self._start_collecting()
-        if demand and max_in_use < math.inf:
+        if demand and (max_in_use < math.inf or not self._scheduler.polls):
             self._dispatcher.post_later(SHARE_INTERVAL, self._dispatch)
         if plan.opens_session:
             self._opener.post(partial(self._open_session, needed))
@@ -238,7 +246,7 @@ class ConcurrentReceiver(SettlingReceiver):
             ended = [waiter for waiter in self._waiters if waiter[0]()]
             for waiter in ended:
                 self._waiters.remove(waiter)
-            self._is_polling = not self._scheduler.is_idle
+            self._is_polling = self._has_work()
             if self._is_polling:
                 self.executor.post(self._poll)
             elif self.is_closed and not self.is_disposed:
@@ -272,22 +280,25 @@ class ConcurrentReceiver(SettlingReceiver):
                 scheduler.committed(record, now)
         if not task.limit:
             return []
-        arrivals = [self._arrival(received, record) for received in result.messages]
+        arrivals = self._arrivals(result)
         for arrival in arrivals:
             self.ties.received(arrival.content, now)
-        if arrivals:
+        if holds_messages := bool(arrivals) and not result.is_taken:
             slot.hold(self._open_pump.decoder_of(slot))
             self._count_message()
         else:
             self._messages_since_empty_poll = 0
         if result.receive_error is not None:
-            self._on_failed_receive(record, self._diagnose(result.receive_error), has_messages=bool(arrivals))
+            self._on_failed_receive(record, self._diagnose(result.receive_error), has_messages=holds_messages)
         elif self._problem is not None and not self._is_backing_off:
             self._clear_problem()
         with self._lock:
-            scheduler.polled(record, arrivals, now, timed_out=result.timed_out)
+            scheduler.polled(record, arrivals, now, timed_out=result.timed_out, taken=result.is_taken)
             self._total_served = min(self._total_served + len(arrivals), self._total_requested)
         return arrivals
+
+    def _arrivals(self, result: TaskResult) -> list[Arrival]:
+        return [self._arrival(received, result.task.record) for received in result.messages]
 
     def _on_failed_receive(self, record: Record, error: JmsClientError, *, has_messages: bool) -> None:
         if has_messages:

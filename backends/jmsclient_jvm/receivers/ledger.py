@@ -85,6 +85,8 @@ class SessionRecord(Generic[S]):
     group_head: Arrival | None = None
     """The session's first message, while further messages may join it."""
     holds_redelivery: bool = False
+    bypasses_pump: bool = False
+    """Whether the receiver has asked to end the open transaction itself."""
 
     @property
     def is_empty(self) -> bool:
@@ -156,7 +158,7 @@ class SessionLedger(Generic[S]):
 
     def end_transaction(self, record: SessionRecord[S], now: float) -> None:
         """Record that a finishing session has committed or rolled back."""
-        record.received, record.accepted, record.has_releases = 0, 0, False
+        record.received, record.accepted, record.has_releases, record.bypasses_pump = 0, 0, False, False
         record.transactions += 1
         self._move(record, FREE, now)
 

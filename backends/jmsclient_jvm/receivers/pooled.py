@@ -23,7 +23,9 @@ class PooledReceiver(SettlingReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._pool = SlotPool(context, self, self._ledger, self._lock, context.max_sessions)
+        self._pool = SlotPool(
+            context, self, self._ledger, self._lock, context.max_sessions if self._source_outlives_consumers else 1
+        )
 
     @property
     def has_session_per_message(self) -> bool:

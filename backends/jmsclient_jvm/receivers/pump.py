@@ -18,8 +18,8 @@ from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.receivers.scheduler import Task
 from jmsclient_jvm.slot import ConsumerSlot
 
-_COMMIT_FIRST, _COMMIT_IF_EMPTY = 1, 2
-_COMMIT_FAILED, _RECEIVE_FAILED, _TIMED_OUT, _STILL_POLLING = 1, 2, 4, 8
+_COMMIT_FIRST, _COMMIT_IF_EMPTY, _TAKE = 1, 2, 4
+_COMMIT_FAILED, _RECEIVE_FAILED, _TIMED_OUT, _STILL_POLLING, _TAKEN = 1, 2, 4, 8, 16
 _RESULT_HEADER = struct.Struct(">iii")
 _MAX_ID = 2**31
 
@@ -32,6 +32,7 @@ class TaskResult(NamedTuple):
     timed_out: bool = False
     commit_error: Exception | None = None
     receive_error: Exception | None = None
+    is_taken: bool = False
 
 
 class _Source(NamedTuple):
@@ -44,6 +45,8 @@ class Pump:
     """Runs tasks on Java threads. Every method calls Java. Only one thread may call `collect`."""
 
     def __init__(self, context: JvmContext, create_decoder: Callable[[], MessageDecoder]) -> None:
+        self.takes = False
+        """Whether a poll ends at a persistent message, and otherwise commits its messages before it returns them."""
         self._context = context
         self._create_decoder = create_decoder
         self._source_class = jpype.JClass("jmsclient.SessionPump$Source")
@@ -56,6 +59,11 @@ class Pump:
             jpype.JProxy("java.util.concurrent.Callable", dict={"call": context.enter_thread}),
         )
         context.dependents.add(self._java)
+
+    @property
+    def fastest_commit(self) -> float:
+        """The seconds that the fastest commit of taken messages took."""
+        return float(self._java.fastestCommit)
 
     def _attach(self, slot: ConsumerSlot) -> _Source:
         """Make the slot's later tasks use its new consumer."""
@@ -81,7 +89,7 @@ class Pump:
             # Commit after an empty poll, because IBM MQ moves poison messages within the session's transaction.
             may_commit = slot.is_transacted and task.may_commit_empty_poll and not is_extended
             sources.append(source.java)
-            numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit, task.limit
+            numbers += task_id, _COMMIT_FIRST * task.commits | _COMMIT_IF_EMPTY * may_commit | _TAKE * self.takes, task.limit
         self._java.submit(sources, numbers, milliseconds)
 
     def collect(self, *, lingers: bool, reports_commits: bool) -> Iterator[TaskResult]:
@@ -107,7 +115,7 @@ class Pump:
                 messages = source.decoder.decode(data[start - length : start]) if length else []
             except Exception as unreadable:  # noqa: BLE001  # the receiver handles it as a failed receive
                 messages, error = [], unreadable
-            yield TaskResult(task, messages, bool(flags & _TIMED_OUT), receive_error=error)
+            yield TaskResult(task, messages, bool(flags & _TIMED_OUT), receive_error=error, is_taken=bool(flags & _TAKEN))
 
     def wake(self) -> None:
         """Make the current or the next `collect` return at once."""

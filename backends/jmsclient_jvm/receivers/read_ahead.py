@@ -1,8 +1,8 @@
-"""The receiver for read ahead. It fetches and acknowledges non-persistent messages in batches, before it delivers them.
+"""The receiver for read ahead, which acknowledges non-persistent messages before it delivers them.
 
 JMS cannot show a message's delivery mode without receiving it, and a commit consumes every message that a session has received.
-Batches therefore begin only after a run of non-persistent messages, and a persistent message suspends batching for a while. If a
-persistent message arrives within a batch:
+Messages are therefore received one by one, until `PrefetchPolicy` has seen a run of non-persistent ones. They then arrive in
+batches, on a second connection if the Java client can prefetch. If a persistent message arrives within a batch:
 
 - With a profile's `individual_acknowledge`, the earlier messages are acknowledged. The persistent message returns to the broker
   without an increase of its delivery count.
@@ -12,48 +12,58 @@ persistent message arrives within a batch:
 
 from __future__ import annotations
 
+import math
+import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import takewhile
 from typing import Any
 
+import jpype
 from cachetools import LRUCache
 
 from jmsclient.errors import JmsClientError
 from jmsclient.message import Content
+from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import JvmContext
+from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.receivers.base import MAX_BATCH, identity, may_have_taken_message
 from jmsclient_jvm.receivers.consumer_rules import Occasion
-from jmsclient_jvm.receivers.ledger import HOLDING
-from jmsclient_jvm.receivers.settling import Record, SettlingReceiver
-from jmsclient_jvm.receivers.slot_pool import IDLE_TIMEOUT, SlotPool
+from jmsclient_jvm.receivers.ledger import HOLDING, POLLING
+from jmsclient_jvm.receivers.pooled import PooledReceiver
+from jmsclient_jvm.receivers.prefetch_policy import IDLE_TIMEOUT, PERIOD, PrefetchPolicy
+from jmsclient_jvm.receivers.settling import Record
 from jmsclient_jvm.receivers.ties import HasConsumer, SourceAccess
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
-INITIAL_SINGLE_RECEIVES = 16
-"""The number of non-persistent messages that are received one by one at the start, and after an idle period."""
-SINGLE_RECEIVES_AFTER_PERSISTENT = 100
+CHECK_INTERVAL = 0.2
+BACKLOG = 24
+"""The number of messages without an empty poll from which the next receive overlaps a message's commit."""
+SWITCH_ROUND_TRIPS = 32
+"""The time that it takes to start and end a prefetch."""
 
 
-class ReadAheadReceiver(SettlingReceiver):
-    """Receives non-persistent messages in batches. Each persistent message keeps a session, as in `PooledReceiver`.
+class ReadAheadReceiver(PooledReceiver):
+    """Reads ahead in the source's order. Each persistent message keeps a session."""
 
-    Batches use a second connection if the Java client can prefetch.
-    """
+    has_session_per_message = False
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        limit = context.max_sessions if self._source_outlives_consumers else 1
-        self._pool = SlotPool(context, self, self._ledger, self._lock, limit)
+        self._policy = PrefetchPolicy()
         self._may_prefetch = False
         self._prefetching: Record | None = None
         """The session on the second connection. It is closed instead of becoming free."""
-        self._has_recent_delivery = False
-        """Whether the second connection has delivered a message since the last check for idleness."""
-        self._singles_remaining = INITIAL_SINGLE_RECEIVES
-        """The number of further non-persistent messages that must arrive before batches begin."""
+        self._tied_until = -math.inf
+        self._backlog = 0
+        self._committer = SerialExecutor(context, "committer")
+        self._commit_lock = threading.Lock()  # guards the next two attributes, and is held during that commit
+        self._committing: tuple[Record, list[Received]] | None = None
+        """The message whose commit overlaps the next receive."""
+        self._commit_error: Exception | None = None
         self._mixed_batches: dict[Record, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
         self._accepted: LRUCache[object, bool] = LRUCache(maxsize=10 * MAX_BATCH)
@@ -61,19 +71,37 @@ class ReadAheadReceiver(SettlingReceiver):
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
-        if remaining := self._singles_remaining:
+        if remaining := self._policy.singles_remaining:
             path = f"Messages are fetched one by one until {remaining} more non-persistent ones have arrived, then in batches"
+        elif self._gains_from_runs() and not self._policy.size:
+            path = "Messages are fetched one by one until the application takes them quickly, then in batches"
         else:
             path = "Messages are fetched and acknowledged in batches"
         prefetch = "with" if self._may_prefetch or self._context.prefetches else "without"
         return f"{path}, {prefetch} the Java client's prefetch. {super().read_ahead_note}".rstrip()
 
+    @property
+    def _is_tied(self) -> bool:
+        """Whether the broker ties non-persistent messages to one consumer, because they have groups or their queue is exclusive."""
+        return time.monotonic() < self._tied_until
+
     def open(self) -> None:
         super().open()
         admits_more = self.ties.access in (SourceAccess.OPEN, SourceAccess.UNKNOWN)
         self._may_prefetch = self.spec.kind == "queue" and admits_more and self._can_use_second_connection()
-        if self._may_prefetch and self._context.profile.individual_acknowledge:
-            self._singles_remaining = 0
+        if self._gains_from_runs():
+            self._policy.break_even = SWITCH_ROUND_TRIPS * min(self.spec.concurrency, self.ties.plan.handlers)
+        traits = None if self.spec.consumers else self._source_traits(self._ledger.records[0].session.session)
+        if traits and traits.max_consumers == 1:
+            self._tied_until = math.inf
+
+    def withdraw(self) -> int:
+        if not self._committer.is_current:
+            return super().withdraw()
+        with self._lock:  # a poll for one message may be in progress
+            count = max(0, self._total_requested - self._total_served - 1)
+            self._total_served += count
+        return count
 
     def _record_outcome(self, arrivals: Sequence[Arrival], *, is_consumed: bool) -> None:
         if self._mixed_batches and is_consumed:
@@ -83,6 +111,8 @@ class ReadAheadReceiver(SettlingReceiver):
         super()._record_outcome(arrivals, is_consumed=is_consumed)
 
     def dispose(self) -> None:
+        self._end_commit()
+        self._committer.release_thread()
         self.is_disposed = True
         for record in tuple(self._mixed_batches):  # roll back here, so that the accepted messages are dropped
             while record.state is HOLDING:
@@ -91,37 +121,42 @@ class ReadAheadReceiver(SettlingReceiver):
             self._finish(record)
         self._stop_prefetching()
         super().dispose()
-        self._pool.closed()
 
     def _can_fetch(self) -> bool:
         # Some clients keep prefetched messages until the commit, so later messages would overtake them.
         if self._prefetching is not None:
             return self._prefetching not in self._mixed_batches
-        return self._pool.can_take
+        return self._pool.can_take and self._total_requested - self._total_served > bool(self._committing)
 
     def _fetch(self) -> None:
         if self.ties.keeps_consumers and self._prefetching is None:
-            self._may_prefetch = False
+            self._end_commit()
+            self._may_prefetch, self._policy.size = False, None
             self._pool.restrict_to_owner()
-        if not self._singles_remaining and self._may_prefetch and self._prefetching is None:
-            self._start_prefetching()
-        if (record := self._prefetching or self._pool.take()) is None:
+        self._adjust_prefetch()
+        is_single = not self._policy.size if self._gains_from_runs() else bool(self._policy.singles_remaining)
+        if not is_single or self._is_tied:
+            self._end_commit()
+        self._check_commit()
+        if self._total_requested <= self._total_served or (record := self._prefetching or self._pool.take()) is None:
             return
-        slot = record.session
+        slot, limit = record.session, 1 if is_single else self._batch_size()
         with slot.lock:
-            batch = self._receive_batch(slot, 1 if self._singles_remaining else self._batch_size())
-            failure = self._decoder.failure
-            if failure is not None and may_have_taken_message(self._context.translate(failure)):
-                raise failure
+            batch = self._receive_batch(slot, limit)
+            self._end_commit()
+            self._check_batch(self._decoder.failure)
+            self._observe(batch, limit)
             if not batch:
                 slot.commit()
                 self._close_other_consumers(record)
-            elif batch[-1][0].persistent and not self._was_accepted(batch[-1]):
-                self._suspend_batching(record, batch)
+            elif self._must_keep(batch):
+                self._keep(record, batch)
             else:
-                self._singles_remaining = max(0, self._singles_remaining - len(batch))
-                self._has_recent_delivery = True
-                self._take(slot, batch)
+                self._check_commit()  # this message must not overtake one that is returning to the broker
+                if is_single and self._may_overlap():
+                    self._begin_commit(record, batch)
+                else:
+                    self._commit_and_deliver(slot, batch)
 
     def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
         batch = self._decoder.receive_non_persistent(self._next_consumer(slot), limit, acknowledge=slot.acknowledges_individually)
@@ -129,31 +164,105 @@ class ReadAheadReceiver(SettlingReceiver):
             slot.work.last_message = self._decoder.last_message
         return batch
 
-    def _take(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+    def _check_batch(self, failure: Exception | None) -> None:
+        if failure is not None and may_have_taken_message(self._context.translate(failure)):
+            raise failure
+
+    def _observe(self, batch: list[Received], limit: int) -> None:
+        messages, now = [content for content, _ in batch], time.monotonic()
+        self._policy.received(messages, limit, now)
+        self._backlog = self._backlog + len(batch) if batch else 0
+        if self._context.reserves_groups and any(each.properties().get(GROUP_ID) and not each.persistent for each in messages):
+            self._tied_until = max(self._tied_until, now + 2 * IDLE_TIMEOUT)
+
+    # -- taking non-persistent messages -------------------------------------------------------------------------------
+
+    def _commit_and_deliver(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+        started_at = time.monotonic()
         slot.commit()
+        self._policy.round_trip = min(self._policy.round_trip, time.monotonic() - started_at)
         self._deliver_settled(self._without_accepted(batch))
 
-    def _suspend_batching(self, record: Record, batch: list[Received]) -> None:
-        """Suspend batching, and deliver a batch whose last message is persistent."""
-        self._singles_remaining = SINGLE_RECEIVES_AFTER_PERSISTENT
+    def _may_overlap(self) -> bool:
+        """Return whether a second session should receive the next message, and open that session if necessary."""
+        ties, context = self.ties, self._context
+        if self._backlog < BACKLOG or self._batch_size() == 1 or self.spec.concurrency > 1 or context.sessions.is_contended:
+            return False
+        if (
+            self._is_tied
+            or ties.keeps_consumers
+            or context.prefetches
+            or (ties.access is SourceAccess.UNKNOWN and ties.plan.batch == 1)
+        ):
+            return False
+        return bool(self._ledger.free) or (self._pool.can_grow and self._pool.grow(is_needed=False))
+
+    def _begin_commit(self, record: Record, batch: list[Received]) -> None:
+        record.session.hold(self._decoder)
+        self._pool.advance()
+        self._close_after_receive(record.session)
+        try:
+            if (following := self._pool.take()) is not None:
+                self._consumer_of(following.session)
+        except Exception:  # noqa: BLE001  # the source admits only one consumer, or the next poll reports the error
+            self._tied_until = time.monotonic() + 2 * IDLE_TIMEOUT
+            self._pool.put_back()
+        self._committing = record, batch
+        self._committer.post(self._end_commit)
+
+    def _end_commit(self) -> None:
+        """Commit and deliver the message of `_begin_commit`, or wait for the thread that is doing so."""
+        with self._commit_lock:
+            if self._committing is None:
+                return
+            record, batch = self._committing
+            with record.session.lock:
+                try:
+                    self._commit_and_deliver(record.session, batch)
+                except Exception as error:  # noqa: BLE001  # the next poll reports the error
+                    self._commit_error = self._diagnose(error)
+                    self._abort(record.session, Occasion.ROLLBACK)
+            with self._lock:
+                self._committing = None
+                self._ledger.end_poll(record, 0, time.monotonic())
+        self.resume()
+
+    def _check_commit(self) -> None:
+        if (error := self._commit_error) is not None:
+            self._commit_error = None
+            raise error
+
+    def _end_demand(self, requested: int) -> None:
+        self._end_commit()
+        super()._end_demand(requested)
+
+    # -- keeping a batch that ends in a persistent message ------------------------------------------------------------
+
+    def _must_keep(self, batch: list[Received]) -> bool:
+        return batch[-1][0].persistent and not self._was_accepted(batch[-1])
+
+    def _keep(self, record: Record, batch: list[Received]) -> None:
         slot = record.session
         if slot.acknowledges_individually:
-            self._take(slot, batch[:-1])
+            self._commit_and_deliver(slot, batch[:-1])
             self._stop_prefetching()
             return
-        batch = self._without_accepted(batch)
-        if len(batch) > 1 or record is self._prefetching:
-            self._mixed_batches[record] = [content for content, _ in batch]
+        arrivals = self._kept_arrivals(record, batch)
         if record is not self._prefetching:
             self.ties.received(batch[-1][0], time.monotonic())
             self._pool.advance()
-        self._hold(record, len(batch))
+        self._hold(record, len(arrivals))
         self._close_after_receive(slot)
-        arrivals = [self._arrival(received, record) for received in batch]
+        self._push(arrivals)
+
+    def _kept_arrivals(self, record: Record, batch: list[Received]) -> list[Arrival]:
+        arrivals = [self._arrival(received, record) for received in self._without_accepted(batch)]
+        if len(arrivals) > 1 or record is self._prefetching:
+            self._mixed_batches[record], record.bypasses_pump = [arrival.content for arrival in arrivals], True
         for arrival in arrivals:
             # Mark every message of the batch as persistent, so that read ahead does not acknowledge it before it is processed.
             arrival.persistent = True
-        self._push(arrivals)
+        return arrivals
 
     def _was_accepted(self, received: Received) -> bool:
         content, count = received
@@ -191,44 +300,67 @@ class ReadAheadReceiver(SettlingReceiver):
         else:
             self._mixed_batches.pop(record, None)
             super()._reuse(record)
-        if self._context.sessions.has_shortage:
-            self._pool.shrink()
 
     def _recover(self, error: JmsClientError) -> None:
-        self._singles_remaining = max(self._singles_remaining, INITIAL_SINGLE_RECEIVES)
+        self._end_commit()
+        self._policy.interrupt()
         if self._prefetching is not None:
             self._stop_prefetching()
         else:
             super()._recover(error)
 
     def _detach(self) -> None:
+        self._end_commit()
         if self._prefetching not in self._mixed_batches:
             self._stop_prefetching()
             super()._detach()
 
-    def _start_prefetching(self) -> None:
-        self._close_other_consumers(None)
-        individual = self._context.profile.individual_acknowledge
-        slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
-        if slot is None:
-            self._may_prefetch, self._singles_remaining = False, INITIAL_SINGLE_RECEIVES
-            return
-        with self._lock:
-            self._prefetching = self._ledger.add(slot, time.monotonic())
-            self._ledger.begin_poll(self._prefetching)
-        self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
+    # -- the Java client's prefetch -----------------------------------------------------------------------------------
 
-    def _close_prefetching_if_idle(self) -> None:
-        """Close an idle second connection, which also frees the messages that the client holds for a stalled application."""
-        record = self._prefetching
-        if record is None:
+    def _gains_from_runs(self) -> bool:
+        """Return whether batches wait for the policy's `size`. Otherwise a run of non-persistent messages is enough."""
+        return self._may_prefetch
+
+    def _update_policy(self) -> None:
+        if self._gains_from_runs() and self.spec.buffer and self._prefetching not in self._mixed_batches:
+            self._policy.update(self.spec.buffer, time.monotonic(), keeps_consumer=self._is_tied and self.spec.concurrency == 1)
+
+    def _adjust_prefetch(self) -> None:
+        """Start, resize or end the prefetch."""
+        self._update_policy()
+        size, buffer, record = self._policy.size, self.spec.buffer, self._prefetching
+        if not (self._may_prefetch and buffer) or size == (record and record.session.prefetch):
             return
-        if self._has_recent_delivery or record in self._mixed_batches:
-            self._has_recent_delivery = False
-            self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
-        else:
-            self._singles_remaining = INITIAL_SINGLE_RECEIVES
-            self._stop_prefetching()
+        self._end_commit()
+        individual = self._context.profile.individual_acknowledge
+        slot = size and self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode, size)
+        # Another process may get the groups of a consumer that closes, so let their messages finish first.
+        deadline = time.monotonic() + PERIOD
+        while slot and self._is_tied and (buffer.queue or buffer.checked_out) and time.monotonic() < deadline:
+            time.sleep(0.005)
+        self._stop_prefetching()
+        if slot:
+            self._close_other_consumers(None)
+            with self._lock:
+                self._prefetching = self._ledger.add(slot, time.monotonic())
+                self._ledger.begin_poll(self._prefetching)
+            self.executor.post_later(CHECK_INTERVAL, self._check_prefetch)
+        elif size:
+            self._may_prefetch = False
+            self._policy.interrupt()
+        self._policy.restart(buffer, time.monotonic())
+
+    def _check_prefetch(self) -> None:
+        """Let the prefetch end even while a stalled application requests nothing."""
+        if (record := self._prefetching) is not None and record.state is POLLING and not self.is_closed:
+            self._adjust_prefetch()
+            self.executor.post_later(CHECK_INTERVAL, self._check_prefetch)
+
+    def _retire_consumer(self, slot: ConsumerSlot) -> None:
+        if slot.prefetch and slot.consumer is not None and self._backlog and self.spec.concurrency == 1:
+            with suppress(jpype.JException, TypeError):  # the connection is lost, or the client is wrapped
+                self._context.profile.prepare_ordered_close(slot.session, slot.consumer, self._source, self._policy.limit)
+        super()._retire_consumer(slot)
 
     def _successor(self, session: Any, holder: HasConsumer) -> Any:
         """Open the successor of a prefetching consumer on the main connection, where it takes no message until it is polled."""

@@ -80,6 +80,8 @@ class SessionScheduler(Generic[S]):
         """The number of polls in progress."""
         self.promised = 0
         """The number of messages that the polls in progress may return."""
+        self.batch_size = 1
+        """The number of messages that a poll may return even without groups, because read ahead commits them at once."""
         self._ledger = ledger
         self._closing_occasions = closing_occasions
         self._ties = ties
@@ -221,7 +223,7 @@ class SessionScheduler(Generic[S]):
 
     def _poll(self, plan: Plan[S], record: SessionRecord[S], demand: int, room: int, now: float) -> None:
         """Add a poll for up to `room` messages to the plan. A finishing session commits first."""
-        limit, commits = min(room, demand - self.promised), record.state is FINISHING
+        limit, commits = min(max(room, self.batch_size), demand - self.promised), record.state is FINISHING
         if not commits:
             self._ledger.begin_poll(record)
         record.poll, record.is_busy = Poll(limit, now), True
@@ -253,7 +255,8 @@ class SessionScheduler(Generic[S]):
     def _finish(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
         record.is_busy = True
         has_consumer = record.session.consumer is not None
-        if record.has_releases or (has_consumer and Occasion.COMMIT in self._closing_occasions and not self._ties.keeps_consumers):
+        closes_consumer = has_consumer and Occasion.COMMIT in self._closing_occasions and not self._ties.keeps_consumers
+        if record.has_releases or record.bypasses_pump or closes_consumer:
             self._await_redeliveries(record, now)
             plan.to_finish.append(record)
         # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
@@ -302,7 +305,9 @@ class SessionScheduler(Generic[S]):
         """Record the end of the attempt to open a session."""
         self._is_opening = False
 
-    def polled(self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float, *, timed_out: bool) -> None:
+    def polled(
+        self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float, *, timed_out: bool, taken: bool = False
+    ) -> None:
         """Record the end of a poll, with its messages. `timed_out` is whether a message may have arrived just at a timeout."""
         poll, records = record.poll, self._ledger.records
         assert poll is not None
@@ -326,7 +331,7 @@ class SessionScheduler(Generic[S]):
             for other in records:  # the broker may reserve the next messages for one of their consumers
                 if not (other.is_busy or other.ended_poll or self._polls_soon(other, now)):
                     self._close_consumer(other, Occasion.IDLENESS)
-        self._ledger.end_poll(record, len(arrivals), now)
+        self._ledger.end_poll(record, 0 if taken else len(arrivals), now)
 
     def _polls_soon(self, record: SessionRecord[S], now: float) -> bool:
         """Return whether a busy session keeps its consumer for the poll after its commit."""

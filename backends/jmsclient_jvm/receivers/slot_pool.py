@@ -73,13 +73,19 @@ class SlotPool:
         """Make the next `take` return another session, because the polled session has received a message."""
         self._polled = None
 
+    def put_back(self) -> None:
+        """Free the session that `take` has returned, which has no message."""
+        with self._lock:
+            if self._polled is not None:
+                self._ledger.end_poll(self._polled, 0, time.monotonic())
+            self._polled = None
+
     def restrict_to_owner(self) -> SessionRecord[ConsumerSlot]:
         """Make `take` return only the session whose consumer the broker prefers, and close the other consumers. Idempotent."""
         if self.only is None:
+            self.put_back()
             with self._lock:
-                if self._polled is not None:
-                    self._ledger.end_poll(self._polled, 0, time.monotonic())
-                self._polled, self.only = None, owner_of(self._ledger)
+                self.only = owner_of(self._ledger)
             for record in tuple(self._ledger.records):
                 if record is not self.only:
                     record.session.close_consumer()

@@ -267,7 +267,7 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
         on_arrival=session.resources.wakeup.wake,
         on_discard=loss_emitter("consumer", spec.destination.address),
     )
-    receiver = session.transport_session.open_receiver(spec, intake, session.request_deadline())
+    receiver = session.transport_session.open_receiver(replace(spec, buffer=intake.buffer), intake, session.request_deadline())
     decision = _decide(session, spec.destination, receiver, queue, request)
     if decision.needs_opt_in:
         _warn_of_missing_opt_in(session, spec.destination, decision)

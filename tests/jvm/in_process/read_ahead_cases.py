@@ -60,13 +60,19 @@ def test_every_message_arrives_once_and_in_order(session, queue, persistent):
 def test_explain_describes_current_acknowledgement_path(session, queue):
     with session.create_consumer(read_ahead_uri(queue)) as consumer:
         for count, persistent, path in (
-            (1, (), "acknowledged in batches"),
-            (1, ("0",), "one by one"),
-            (110, (), "acknowledged in"),
+            (1, (), "until 15 more"),
+            (1, ("0",), "until 132 more"),
         ):
             fill(session, queue, persistent, count)
             assert [consumer.receive(TIMEOUT).text for _ in range(count)] == TEXTS[:count]
             assert path in consumer.read_ahead.explain()
+
+        def is_batching():
+            session.create_producer(queue, persistent=False).send_many(TEXTS)
+            assert [consumer.receive(TIMEOUT).text for _ in TEXTS] == TEXTS
+            return "acknowledged in batches, with the" in consumer.read_ahead.explain()
+
+        wait_until(is_batching)
 
 
 def test_messages_that_arrive_as_a_poll_ends_keep_their_order(queue):
@@ -91,8 +97,10 @@ def test_close_returns_persistent_messages_but_not_taken_messages(session, queue
 
 
 def test_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
-    sizes, take = [], ReadAheadReceiver._take
-    monkeypatch.setattr(ReadAheadReceiver, "_take", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch)))
+    sizes, take = [], ReadAheadReceiver._commit_and_deliver
+    monkeypatch.setattr(
+        ReadAheadReceiver, "_commit_and_deliver", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch))
+    )
     fill(session, queue, PERSISTENT[-1:])
     worker, seen = Worker(URL), []
 

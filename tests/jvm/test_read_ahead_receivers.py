@@ -1,0 +1,170 @@
+"""The read-ahead receivers behind a real buffer, without Java."""
+
+from random import Random
+
+import pytest
+
+from jmsclient import Queue
+from jmsclient.concurrency.waits import as_steps
+from jmsclient.errors import ConnectionLostError
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
+from jmsclient.transport.receiver import ConsumerPlan
+from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
+from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
+from tests.support.fake_jms import INDIVIDUAL, FakeContext, FakeProvider, FakePump
+from tests.support.random_cases import tries
+
+CLIENTS = ["no prefetch", "overfetch", "prefetch", "prefetch with individual acknowledgements"]
+each_concurrency = pytest.mark.parametrize("concurrency", [1, 4])
+
+
+class Application:
+    def __init__(self, provider, client, concurrency, window=100, max_sessions=100):
+        self.provider, self.ran, self.peak_sessions = provider, [], 0
+        self.context = context = FakeContext(provider, max_sessions)
+        context.profile.overfetches_after_timeout = client in ("overfetch", CLIENTS[3])
+        if client.startswith("prefetch"):
+            context.prefetching_factory = lambda size: size
+        if client == CLIENTS[3]:
+            context.profile.individual_acknowledge = INDIVIDUAL, ""
+        self.intake = intake = Intake(
+            window=window, refill=100, take_on_arrival=True, clock=context.clock, on_arrival=lambda: None, on_batch=self._check
+        )
+        plan = ConsumerPlan(handlers=concurrency, groups="possible" if concurrency == 1 else "ignored")
+        spec = ReceiverSpec(
+            destination=Queue("prices"), read_ahead=True, concurrency=concurrency, consumers=plan, buffer=intake.buffer
+        )
+        if concurrency > 1:
+            self.receiver = ConcurrentReadAheadReceiver(context, spec, intake, FakePump)
+        else:
+            self.receiver = ReadAheadReceiver(context, spec, intake)
+        self.receiver.open()
+        intake.attach(self.receiver)
+        intake.start()
+
+    def _check(self, batch):
+        assert len(batch) <= self.intake.buffer.granted
+        for arrival in batch:
+            assert arrival.settled == (int(arrival.content.body()) in self.provider.consumed) != arrival.persistent
+
+    def handle(self, count, outcome=ACCEPT):
+        """Run messages. The outcome applies to the persistent ones."""
+        for arrival in self.intake.take(count):
+            if is_accepted := outcome is ACCEPT or not arrival.content.persistent:
+                self.ran.append(number := int(arrival.content.body()))
+                self.provider.accepted.add(number)
+            self.intake.settle([arrival], ACCEPT if is_accepted else outcome)
+
+    def run(self, seconds, pace):
+        start, handled = self.provider.now, 0
+        while (elapsed := self.provider.now - start) < seconds:
+            self.handle(count := int(elapsed * pace) - handled)
+            handled += count
+            self.provider.step()
+            self.peak_sessions = max(self.peak_sessions, len(self.provider.sessions))
+
+    def stop(self):
+        self.intake.stop()
+        next(as_steps(self.receiver.drain, None))
+        self.provider.run_until(lambda: not self.context.pending)
+        self.handle(1000)
+        self.receiver.is_closed = True
+        self.receiver.begin_dispose()
+        self.provider.run_until(lambda: not self.context.pending)
+        assert (self.provider.sessions, self.context.failure) == ([], None)
+        self.context.lose(ConnectionLostError("closed"))
+
+
+def prices(monkeypatch, count, **settings):
+    provider = FakeProvider(monkeypatch, Random(1), count, {}, **settings)
+    provider.non_persistent = set(range(count))
+    return provider
+
+
+def prefetched(provider):
+    return sum(len(consumer.buffer) for consumer in provider.consumers)
+
+
+@pytest.mark.parametrize("seed", range(tries(300)))
+def test_every_message_runs_and_a_taken_one_runs_once_and_in_order(monkeypatch, seed):
+    random, count = Random(seed), 300
+    failures = {"commit": random.choice([0, 0.02]), "receive": random.choice([0, 0, 0.005])}
+    provider = FakeProvider(monkeypatch, random, count, failures, random.choice([0, 0, 0, 3]), random.choice([1, 3, 100, 100]))
+    share = random.choice([0, 0.005, 0.02, 0.3])
+    provider.non_persistent = {number for number in range(count) if random.random() >= share}
+    client, concurrency = random.choice(CLIENTS), random.choice([1, 4])
+    settings = client, concurrency, random.choice([1, 30, 100]), random.choice([1, 3, 100])
+    application, ran, deadline = Application(provider, *settings), [], provider.now + 300
+    while len(provider.consumed) < count:
+        application.run(*random.choice([(0.2, 1000), (0.2, 1000), (0.2, 200), (0.5, 20), (1.3, 0)]))
+        if random.random() < 0.3:
+            application.handle(100, RELEASE)
+        if random.random() < 0.1:
+            application.stop()
+            ran, application = ran + application.ran, Application(provider, *settings)
+        assert provider.now < deadline, "the receiver has stalled"
+    application.stop()
+    ran += application.ran
+    assert sorted(set(ran)) == sorted(provider.consumed) == list(range(count))
+    # A batch that ends in a persistent message is kept, so a failed commit can repeat it.
+    if not (share and any(failures.values())):
+        assert provider.violations == []
+        assert len(ran) == count
+    if concurrency == 1 and not share:
+        assert ran == sorted(ran)
+    if client == CLIENTS[3] and provider.traits.max_consumers > 4 and not provider.groups:
+        taken = [number for number in ran if number in provider.non_persistent]
+        assert (sorted(taken) if concurrency > 1 else taken) == sorted(provider.non_persistent)
+
+
+@each_concurrency
+@pytest.mark.parametrize("slow_pace", [0, 10])
+def test_prefetch_holds_a_seconds_work_and_ends_when_the_application_slows_down(monkeypatch, concurrency, slow_pace):
+    provider = prices(monkeypatch, 2000)
+    application = Application(provider, "prefetch", concurrency, window=300)
+    application.run(3, 20)
+    assert (application.intake.buffered > 100, provider.prefetches) == (True, [])
+    application.run(3, 100)
+    assert 30 <= prefetched(provider) <= 100
+    application.run(2, slow_pace)
+    assert (prefetched(provider), max(provider.counts.values()), provider.abandoned) == (0, 1, 0)
+    application.run(2, 100)
+    assert prefetched(provider)
+
+
+@each_concurrency
+@pytest.mark.parametrize("client", CLIENTS)
+def test_non_persistent_messages_take_two_sessions_per_handler_and_two_more(monkeypatch, concurrency, client):
+    application = Application(prices(monkeypatch, 1500), client, concurrency, window=400)
+    application.run(3, 10)
+    application.run(1, 1000)
+    assert application.peak_sessions <= 2 * concurrency + 2
+
+
+@each_concurrency
+def test_mixed_messages_are_received_on_several_sessions_at_once(monkeypatch, concurrency):
+    provider = prices(monkeypatch, 90)
+    provider.non_persistent.remove(0)
+    Application(provider, "no prefetch", concurrency)
+    provider.run_until(lambda: len(provider.consumed) == 80)
+    assert len(provider.consumers) >= 2 * concurrency + 1
+
+
+def test_persistent_messages_take_further_sessions_only_while_the_trigger_holds_them(monkeypatch):
+    provider = FakeProvider(monkeypatch, Random(1), 60, {})
+    application = Application(provider, "no prefetch", 4)
+    provider.run_for(2)
+    application.intake.stop()
+    assert len(application.intake.take(100)) == 12  # they wait for their retries
+    provider.run_for(2)
+    assert application.intake.buffered == 12
+
+
+def test_slow_application_keeps_the_consumer_of_its_message_groups(monkeypatch):
+    provider = prices(monkeypatch, 1000, groups=3)
+    application = Application(provider, "prefetch", 1)
+    application.run(3, 100)
+    owners = dict(provider.owners)
+    application.run(5, 10)
+    assert (provider.owners, len(provider.prefetches)) == (owners, 1)
