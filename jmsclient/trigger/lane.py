@@ -152,7 +152,7 @@ class Lane:
         self.read_ahead = ReadAhead(plan.read_ahead, intake)
         self._intake = intake
         if plan.read_ahead.used:
-            intake.set_window(options.read_ahead_messages, take_on_arrival=True)
+            intake.set_window(plan.sizing.window, take_on_arrival=True)
         context = TriggerContext.create(
             declaration,
             clock,
@@ -174,8 +174,7 @@ class Lane:
             idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
-            paces_read_ahead=plan.paces_read_ahead,
-            exempt_retries=plan.exempt_retries,
+            sizing=plan.sizing,
         )
         if watchdog is not None and plan.pool_role == "spare":  # one watchdog would wait for each busy session in turn
             watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock, stops_at_remove=True)

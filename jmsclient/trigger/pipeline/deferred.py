@@ -19,6 +19,7 @@ from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.history.owner import is_dead
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome
+from jmsclient.trigger.pipeline.sizing import BufferSizing
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import Pause
 from jmsclient.trigger.state.in_flight import InFlight
@@ -45,7 +46,7 @@ class DeferredMessages:
         wake: Callable[[], None],
         hold_limit: float | None = None,
         *,
-        holds_whole_window: bool = False,
+        sizing: BufferSizing,
     ) -> None:
         """Create an empty collection. `wake` wakes the pipeline."""
         self._in_flight = in_flight
@@ -55,8 +56,7 @@ class DeferredMessages:
         self._intake = context.intake
         self._demand = context.demand
         self._wake = wake
-        window = context.declaration.window
-        self._max_size = max(window, self._intake.buffer.window) if holds_whole_window else max(1, window // 2)
+        self._sizing = sizing
         self._max_hold = math.inf if hold_limit is None else hold_limit / 2
         self._has_paused_fetching = False
         self._sequence = count()
@@ -79,7 +79,7 @@ class DeferredMessages:
     @property
     def has_room(self) -> bool:
         """Whether another message may be deferred."""
-        return len(self) < self._max_size
+        return len(self) < self._sizing.max_deferred
 
     def _pause_if_full(self) -> bool:
         """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""

@@ -12,63 +12,41 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from itertools import islice
 
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
-from jmsclient.prefetch.buffer import Buffer
 from jmsclient.prefetch.overdue import OverdueReleaser
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.retry_allowance import RetryAllowance
 from jmsclient.trigger.pipeline.session_window import SessionWindow
+from jmsclient.trigger.pipeline.sizing import PACING_PERIOD, BufferSizing
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
-from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-PACING_PERIOD = 1.0
-"""The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
-REFILL_FRACTION = 0.75
-"""The fraction of its paced size to which read ahead lets the buffer fall, so that one request fetches many messages."""
-MAX_BLOCKED_WORK = 5.0
-"""The seconds of work that paced read ahead may buffer in search of a free `order_by` key, if all of it has to run in sequence."""
-ASSUMED_CALL_DURATION = 0.25
 DRAIN_RETRY_DELAY = 1.0
 """Seconds before a drain that timed out is repeated."""
 
 
 class PrefetchPacer:
-    """Adapts the number of prefetched messages to the handlers' throughput.
+    """Measures the handlers' throughput, and limits the prefetched messages to what `sizing` allows at that pace."""
 
-    With an explicit `prefetch` or with `read_ahead`, the whole window is requested at once, unless there is a rate limit or
-    `is_required` is set. That is the case if a `SessionWindow` may exceed the handlers' capacity, or a stop has to run the buffer.
-    """
-
-    def __init__(
-        self,
-        declaration: Declaration,
-        buffer: Buffer,
-        *,
-        read_ahead: bool,
-        rate_limiter: RateLimiter | None = None,
-        is_required: bool = False,
-    ) -> None:
-        self._buffer = buffer
-        self._min_prefetch = declaration.batch
-        self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
-        self.is_active = rate_limiter is not None or is_required or (declaration.prefetch is None and not read_ahead)
-        self._requests_in_bulk = read_ahead and rate_limiter is None
+    def __init__(self, context: TriggerContext, sizing: BufferSizing) -> None:
+        self._buffer, limiter = context.intake.buffer, context.rate_limiter
+        self._sizing = sizing
+        self.rate = None if limiter is None else limiter.per_second
+        self.is_active = sizing.is_paced
+        self._requests_in_bulk = context.intake.take_on_arrival and limiter is None
         self._rests_until = 0.0  # once the limit has reached a window that never changes, it stays there for the period
         self._period_start = 0.0
         self._admitted_at_start = 0  # messages that left the buffer before the current period
         self._admitted_last_period = 0
         if self.is_active:
-            buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.burst_size
+            self._buffer.max_prefetched = limiter.burst_size if limiter else sizing.paced(0, context.declaration.capacity, None)
 
     def update(self, now: float, free_slots: int) -> None:
         """Update the prefetch limit just before the handlers take up to `free_slots` messages from the buffer."""
@@ -81,14 +59,12 @@ class PrefetchPacer:
         if elapsed >= PACING_PERIOD:
             self._admitted_last_period = admitted - self._admitted_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._admitted_at_start = now, admitted
-        limit = max(self._min_prefetch, self._admitted_last_period, admitted - self._admitted_at_start)
-        target = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(0, free_slots - waiting)
+        pace, remaining = max(self._admitted_last_period, admitted - self._admitted_at_start), 0
         if self._requests_in_bulk:
-            if limit >= buffer.window:
+            remaining = buffer.granted + max(0, waiting - free_slots)
+            if pace >= buffer.window:
                 self._rests_until = self._period_start + PACING_PERIOD
-            elif (remaining := buffer.granted + max(0, waiting - free_slots)) > target * REFILL_FRACTION:
-                target = min(target, remaining)
-        buffer.max_prefetched = target
+        buffer.max_prefetched = self._sizing.paced(pace, max(0, free_slots - waiting), self.rate, remaining)
 
 
 class FlowControl:
@@ -96,7 +72,7 @@ class FlowControl:
 
     `idle_timeout` is the number of seconds after which messages that no handler has taken are released, or 0 for never. It does not
     apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt. `durations` holds
-    the seconds that recent calls took if the lane paces its read ahead, and is None otherwise.
+    the seconds that recent calls took.
     """
 
     def __init__(
@@ -110,7 +86,8 @@ class FlowControl:
         deferred: DeferredMessages,
         policy_runner: PolicyRunner,
         retry_allowance: RetryAllowance | None,
-        durations: deque[float] | None,
+        durations: deque[float],
+        sizing: BufferSizing,
     ) -> None:
         declaration = context.declaration
         name = declaration.name
@@ -123,13 +100,8 @@ class FlowControl:
         self._overdue = OverdueReleaser(
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {display_name(name)!r}", fields={"trigger": name}
         )
-        self._pacer = PrefetchPacer(
-            context.declaration,
-            intake.buffer,
-            read_ahead=intake.take_on_arrival,
-            rate_limiter=context.rate_limiter,
-            is_required=durations is not None or (session_window is not None and session_window.plan.may_receive_ahead),
-        )
+        self._sizing = sizing
+        self._pacer = PrefetchPacer(context, sizing)
         self._history_status = history_status
         self._deferred = deferred
         self._policy_runner = policy_runner
@@ -161,7 +133,7 @@ class FlowControl:
         allowance, buffer = self.retry_allowance, self._intake.buffer
         waiting = [] if allowance is None or holds_one else allowance.waiting()
         was_exempt = buffer.exempt
-        buffer.exempt = allowance.exempt_count(waiting) if allowance is not None and waiting else 0
+        buffer.exempt = self._sizing.exempt((item.arrival.size for item in waiting), buffer.window_bytes) if waiting else 0
         if self._session_window is not None:
             self._fit_sessions(self._session_window, ready)
         if buffer.exempt != was_exempt:
@@ -243,12 +215,7 @@ class FlowControl:
         idle.
         """
         buffer = self._intake.buffer
-        wanted = len(buffer.queue) + free_slots
-        if self._durations is not None:
-            recent = list(islice(reversed(self._durations), 20)) or [ASSUMED_CALL_DURATION]
-            seconds = sum(recent) / len(recent)
-            if wanted * seconds > MAX_BLOCKED_WORK:
-                wanted = int(MAX_BLOCKED_WORK / seconds)
+        wanted = self._sizing.searching(len(buffer.queue), free_slots, self._durations)
         buffer.max_prefetched = max(buffer.max_prefetched, wanted)
         self._intake.top_up()
 

@@ -6,7 +6,6 @@ Requires the pipeline lock, except for reading `standstill`. Rules: TR-57.
 from __future__ import annotations
 
 import logging
-from itertools import accumulate
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import display_name
@@ -17,12 +16,11 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class RetryAllowance:
-    """Exempts up to `limit` waiting messages from a lane's window, as far as they fit into its limit in bytes."""
+    """Finds the waiting messages that `BufferSizing` may exempt from a lane's window."""
 
-    def __init__(self, context: TriggerContext, in_flight: InFlight, limit: int) -> None:
+    def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         self._context = context
         self._in_flight = in_flight
-        self._limit = limit
         self._blockers: list[WorkItem] = []
         """The messages that last filled the window. The standstill outlasts their retries, until one of them leaves the lane."""
         self.standstill: Standstill | None = None
@@ -31,11 +29,6 @@ class RetryAllowance:
         """Return the messages that wait for a retry, except parked ones, which have no place in the window."""
         items = self._in_flight.awaiting_retry
         return [item for item in items.values() if item.parked is None] if items else []
-
-    def exempt_count(self, waiting: list[WorkItem]) -> int:
-        """Return how many of the messages that wait for a retry do not count against the window."""
-        sizes = accumulate(item.arrival.size for item in waiting[: self._limit])
-        return sum(size <= self._context.intake.buffer.window_bytes for size in sizes)
 
     def check_standstill(self, waiting: list[WorkItem]) -> None:
         """Begin a standstill if the waiting messages alone keep the lane from fetching, or end it."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
-from jmsclient.trigger.pipeline.plan import SessionPlan
+from jmsclient.trigger.pipeline.sizing import SessionPlan
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 
@@ -48,6 +48,5 @@ class SessionWindow:
         """Return the window, given the number of messages that wait for a retry or a lease and so need no handler."""
         self._is_checked = not (self._was_skipped or history.is_bypassed)
         is_trusted = self._is_checked and history.probe_at is None and not self._is_cautious
-        plan = self.plan
-        self.receives_ahead = plan.may_receive_ahead and is_trusted
-        return plan.limit if self.receives_ahead else min(plan.limit, plan.minimum + waiting)
+        self.receives_ahead = self.plan.may_receive_ahead and is_trusted
+        return self.plan.window(waiting, receives_ahead=self.receives_ahead)
