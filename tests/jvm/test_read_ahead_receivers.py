@@ -147,7 +147,7 @@ def test_mixed_messages_are_received_on_several_sessions_at_once(monkeypatch, co
     provider = prices(monkeypatch, 90)
     provider.non_persistent.remove(0)
     Application(provider, "no prefetch", concurrency)
-    provider.run_until(lambda: len(provider.consumed) == 80)
+    provider.run_until(lambda: len(provider.consumed) >= 80)
     assert len(provider.consumers) >= 2 * concurrency + 1
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import takewhile
@@ -42,6 +43,8 @@ from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 CHECK_INTERVAL = 0.2
 BACKLOG = 24
 """The number of messages without an empty poll from which the next receive overlaps a message's commit."""
+SLOW_RECEIVE = 0.0015
+"""The seconds per message from which batches are so short that overlapping commits are faster."""
 SWITCH_ROUND_TRIPS = 32
 """The time that it takes to start and end a prefetch."""
 
@@ -59,10 +62,11 @@ class ReadAheadReceiver(PooledReceiver):
         """The session on the second connection. It is closed instead of becoming free."""
         self._tied_until = -math.inf
         self._backlog = 0
+        self._fastest_receive = math.inf
         self._committer = SerialExecutor(context, "committer")
-        self._commit_lock = threading.Lock()  # guards the next two attributes, and is held during that commit
-        self._committing: tuple[Record, list[Received]] | None = None
-        """The message whose commit overlaps the next receive."""
+        self._commit_lock = threading.Lock()  # held while a thread works through `_committing`
+        self._committing: deque[tuple[Record, list[Received]]] = deque()
+        """The messages whose commits overlap the next receives. They commit in order, and a failure rolls the later ones back."""
         self._commit_error: Exception | None = None
         self._mixed_batches: dict[Record, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
@@ -96,10 +100,10 @@ class ReadAheadReceiver(PooledReceiver):
             self._tied_until = math.inf
 
     def withdraw(self) -> int:
-        if not self._committer.is_current:
+        if not self._committing:
             return super().withdraw()
-        with self._lock:  # a poll for one message may be in progress
-            count = max(0, self._total_requested - self._total_served - 1)
+        with self._lock:  # leave the demand for the later commits, and for one poll
+            count = max(0, self._total_requested - self._total_served - len(self._committing))
             self._total_served += count
         return count
 
@@ -126,7 +130,8 @@ class ReadAheadReceiver(PooledReceiver):
         # Some clients keep prefetched messages until the commit, so later messages would overtake them.
         if self._prefetching is not None:
             return self._prefetching not in self._mixed_batches
-        return self._pool.can_take and self._total_requested - self._total_served > bool(self._committing)
+        has_session = self._pool.has_free_session and len(self._committing) < 3 if self._committing else self._pool.can_take
+        return has_session and self._total_requested - self._total_served > len(self._committing)
 
     def _fetch(self) -> None:
         if self.ties.keeps_consumers and self._prefetching is None:
@@ -134,7 +139,7 @@ class ReadAheadReceiver(PooledReceiver):
             self._may_prefetch, self._policy.size = False, None
             self._pool.restrict_to_owner()
         self._adjust_prefetch()
-        is_single = not self._policy.size if self._gains_from_runs() else bool(self._policy.singles_remaining)
+        is_single = self._receives_singly()
         if not is_single or self._is_tied:
             self._end_commit()
         self._check_commit()
@@ -142,10 +147,15 @@ class ReadAheadReceiver(PooledReceiver):
             return
         slot, limit = record.session, 1 if is_single else self._batch_size()
         with slot.lock:
+            started_at = time.monotonic()
             batch = self._receive_batch(slot, limit)
-            self._end_commit()
             self._check_batch(self._decoder.failure)
             self._observe(batch, limit)
+            if batch and is_single and not self._must_keep(batch):
+                self._fastest_receive = min(self._fastest_receive, time.monotonic() - started_at)
+                if self._begin_commit(record, batch):
+                    return
+            self._end_commit()
             if not batch:
                 slot.commit()
                 self._close_other_consumers(record)
@@ -153,10 +163,15 @@ class ReadAheadReceiver(PooledReceiver):
                 self._keep(record, batch)
             else:
                 self._check_commit()  # this message must not overtake one that is returning to the broker
-                if is_single and self._may_overlap():
-                    self._begin_commit(record, batch)
-                else:
-                    self._commit_and_deliver(slot, batch)
+                self._commit_and_deliver(slot, batch)
+
+    def _receives_singly(self) -> bool:
+        if self._gains_from_runs():
+            return not self._policy.size
+        is_slow = self._fastest_receive > SLOW_RECEIVE and not self._context.profile.overfetches_after_timeout
+        return bool(self._policy.singles_remaining) or (
+            is_slow and self._may_overlap() and not self._context.sessions.has_met_limit
+        )
 
     def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
         batch = self._decoder.receive_non_persistent(self._next_consumer(slot), limit, acknowledge=slot.acknowledges_individually)
@@ -184,51 +199,56 @@ class ReadAheadReceiver(PooledReceiver):
         self._deliver_settled(self._without_accepted(batch))
 
     def _may_overlap(self) -> bool:
-        """Return whether a second session should receive the next message, and open that session if necessary."""
+        """Return whether another session may receive the next message during a commit."""
         ties, context = self.ties, self._context
-        if self._backlog < BACKLOG or self._batch_size() == 1 or self.spec.concurrency > 1 or context.sessions.is_contended:
+        if self._backlog < BACKLOG or self.spec.concurrency > 1 or context.prefetches or context.sessions.is_contended:
             return False
-        if (
-            self._is_tied
-            or ties.keeps_consumers
-            or context.prefetches
-            or (ties.access is SourceAccess.UNKNOWN and ties.plan.batch == 1)
-        ):
-            return False
-        return bool(self._ledger.free) or (self._pool.can_grow and self._pool.grow(is_needed=False))
+        may_be_exclusive = ties.access is SourceAccess.UNKNOWN and ties.plan.batch == 1
+        return self._pool.limit > 1 and not (self._is_tied or ties.keeps_consumers or may_be_exclusive)
 
-    def _begin_commit(self, record: Record, batch: list[Received]) -> None:
+    def _begin_commit(self, record: Record, batch: list[Received]) -> bool:
+        """Leave the commit to another thread, and return True, if another session can receive meanwhile."""
+        if self._batch_size() == 1 or not self._may_overlap():
+            return False
+        sessions = 2 if self._may_prefetch and not self._policy.singles_remaining else 3
+        if len(self._committing) + 1 < sessions and not self._ledger.free and self._pool.can_grow:
+            self._pool.grow(is_needed=False)
+        if not (self._committing or self._ledger.free):
+            return False
         record.session.hold(self._decoder)
         self._pool.advance()
         self._close_after_receive(record.session)
         try:
-            if (following := self._pool.take()) is not None:
+            if self._ledger.free and (following := self._pool.take()) is not None:
                 self._consumer_of(following.session)
-        except Exception:  # noqa: BLE001  # the source admits only one consumer, or the next poll reports the error
+        except Exception:  # noqa: BLE001  # the source admits no further consumer, or the next poll reports the error
             self._tied_until = time.monotonic() + 2 * IDLE_TIMEOUT
             self._pool.put_back()
-        self._committing = record, batch
+        self._committing.append((record, batch))
         self._committer.post(self._end_commit)
+        return True
 
     def _end_commit(self) -> None:
-        """Commit and deliver the message of `_begin_commit`, or wait for the thread that is doing so."""
+        """Commit and deliver the messages of `_begin_commit`, or wait for the thread that is doing so."""
         with self._commit_lock:
-            if self._committing is None:
-                return
-            record, batch = self._committing
-            with record.session.lock:
-                try:
-                    self._commit_and_deliver(record.session, batch)
-                except Exception as error:  # noqa: BLE001  # the next poll reports the error
-                    self._commit_error = self._diagnose(error)
-                    self._abort(record.session, Occasion.ROLLBACK)
-            with self._lock:
-                self._committing = None
-                self._ledger.end_poll(record, 0, time.monotonic())
-        self.resume()
+            while self._committing:
+                record, batch = self._committing[0]
+                with record.session.lock:
+                    try:
+                        if self._commit_error is None:
+                            self._commit_and_deliver(record.session, batch)
+                    except Exception as error:  # noqa: BLE001  # the next poll reports the error
+                        self._commit_error = self._diagnose(error)
+                    if self._commit_error is not None:
+                        self._abort(record.session, Occasion.ROLLBACK)
+                with self._lock:
+                    self._ledger.end_poll(record, 0, time.monotonic())
+                    self._committing.popleft()
+                self.resume()
 
     def _check_commit(self) -> None:
         if (error := self._commit_error) is not None:
+            self._end_commit()
             self._commit_error = None
             raise error
 

@@ -31,7 +31,7 @@ class SlotPool:
         self._executor = receiver.executor
         self._ledger = ledger
         self._lock = lock
-        self._limit = limit
+        self.limit = limit
         self._size = 1
         self._was_refused = False
         self._polled: SessionRecord[ConsumerSlot] | None = None
@@ -41,14 +41,18 @@ class SlotPool:
     @property
     def can_grow(self) -> bool:
         """Whether `grow` may succeed. Requires the lock."""
-        return not self._was_refused and self._size < self._limit
+        return not self._was_refused and self._size < self.limit
+
+    @property
+    def has_free_session(self) -> bool:
+        return self._polled is not None or bool(self._ledger.free)
 
     @property
     def can_take(self) -> bool:
         """Whether `take` may return a session. Requires the lock."""
         if self.only is not None:
             return self.only.state in (FREE, POLLING)
-        if self._polled is not None or self._ledger.free:
+        if self.has_free_session:
             return True
         return self.can_grow and sum(record.state is FINISHING for record in self._ledger.records) < MAX_PENDING_COMMITS
 
