@@ -30,6 +30,7 @@ from jmsclient.transport.registry import redirect
 from jmsclient.worker import Worker
 from jmsclient.worker.competing_triggers import competing_triggers
 from jmsclient.worker.shutdown import run_with_signals
+from jmsclient.worker.trigger_tables import TriggerTables
 from jmsclient.worker.worker import config_of
 
 
@@ -64,6 +65,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         logs.finish()
         for warning in competing_triggers(config_of(worker).declared()):  # a child has only some of the triggers
             logger_of("worker").warning("%s", warning)
+        TriggerTables().log_unused_read_ahead(config_of(worker).definitions.values())
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()
     with serve_http(worker):

@@ -42,7 +42,7 @@ def list_triggers(control: str, form: str) -> None:
     if form == "json":
         print_json_lines(statuses)
     else:
-        columns = ("trigger", "state", "reason", *(name.replace("_", " ") for name in COUNTER_COLUMNS))
+        columns = ("trigger", "state", "reason", *(name.replace("_", " ") for name in COUNTER_COLUMNS), "discarded", "read ahead")
         print_table(columns, [_row(status) for status in statuses])
 
 
@@ -109,9 +109,12 @@ def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0
 
 
 def _row(status: dict[str, Any]) -> list[str]:
+    buffers = "; ".join(f"{each['policy']}, up to {each['limit']}" for each in status.get("read_ahead", ()))
     return [
         display_name(status["name"]),
         status["state"],
         status["reason"] or "-",
         *(f"{status['counters'][name]:.0f}" for name in COUNTER_COLUMNS),
+        str(status.get("discarded", "-")),
+        buffers or ("off" if "read_ahead" in status else "-"),
     ]

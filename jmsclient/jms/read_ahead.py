@@ -5,12 +5,13 @@ Rules RA-1, RA-3, RA-4, RA-26, IF-16.
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
-from jmsclient.destination import Destination, ReadAheadAllowed
-from jmsclient.options import AcknowledgeMode, DefaultReadAhead
+from jmsclient.destination import Destination, ReadAheadAllowed, ReadAheadClosePolicy
+from jmsclient.options import AcknowledgeMode, ConsumerOptions, DefaultReadAhead
 
 if TYPE_CHECKING:
     from jmsclient.prefetch.intake import Intake
@@ -49,7 +50,18 @@ class ReadAheadDecision:
         """Whether read ahead is on, so that non-persistent messages are acknowledged on arrival."""
         return self.status is ReadAheadStatus.YES
 
+    def ignored_level(self, destination: Destination, options: ConsumerOptions) -> int | None:
+        """Return the log level for a setting that has no effect, if any. It is INFO if the queue's default may be meant."""
+        if self.used:
+            return None
+        if self.needs_opt_in or destination.read_ahead_allowed is ReadAheadAllowed.YES:
+            return logging.WARNING
+        has_policy = destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
+        has_size = options.read_ahead_messages not in (0, _DEFAULT_SIZE)
+        return logging.INFO if has_policy or has_size or self.status is ReadAheadStatus.INHIBITED else None
 
+
+_DEFAULT_SIZE = ConsumerOptions().read_ahead_messages
 _READ_AHEAD_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from jmsclient.destination import display_name
-from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages, logger_of
+from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages
 from jmsclient.transport.contract import Arrival
 
 LossCallback = Callable[[str, Sequence[str | None]], None]
@@ -30,8 +30,9 @@ def loss_emitter(area: str, destination: str, *, discards_by_policy: bool = Fals
     def emit_loss(reason: str, message_ids: Sequence[str | None]) -> None:
         name, text, level = _EVENTS[reason]
         if discards_by_policy and reason == "unread" and len(message_ids) > MAX_IDS_PER_EVENT:
-            summary = "%d read-ahead messages of %s discarded, as DELIVER_CURRENT requests; their ids are logged at DEBUG"
-            logger_of(area).warning(summary, len(message_ids), display_name(destination))
+            summary = f"{len(message_ids)} read-ahead messages of {display_name(destination)} discarded"
+            summary += ", as DELIVER_CURRENT requests; their ids are logged at DEBUG"
+            emit(area, "buffer_discarded", summary, level=level, destination=destination, count=len(message_ids))
             level = logging.DEBUG
         emit_messages(area, name, f"of {display_name(destination)} {text}", message_ids, level=level, destination=destination)
 

@@ -14,11 +14,11 @@ from functools import partial
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill
-from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, display_name
+from jmsclient.destination import ReadAheadClosePolicy, display_name
 from jmsclient.errors import HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
-from jmsclient.jms.read_ahead import ReadAhead, ReadAheadDecision, ReadAheadStatus, ask_queue
+from jmsclient.jms.read_ahead import ReadAhead, ReadAheadStatus, ask_queue
 from jmsclient.options import DefaultReadAhead
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake
@@ -32,9 +32,9 @@ from jmsclient.trigger.execution.publisher import Publisher
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.pipeline.build import MessageSource, build_pipeline
-from jmsclient.trigger.pipeline.plan import plan_lane
-from jmsclient.trigger.pipeline.session_window import SessionWindow
+from jmsclient.trigger.pipeline.plan import LanePlan, plan_lane
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
+from jmsclient.trigger.pipeline.sizing import SessionWindow
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
@@ -168,20 +168,19 @@ class Lane:
             transport=transport,
             session=self._session,
             transaction=self._transaction,
-            one_per_commit=plan.one_per_commit,
+            plan=plan,
             unseen=unseen,
             error_destination=receiver.error_destination or default_error_destination,
-            idle_timeout=options.idle_timeout,
             before_calls=self._stream.before_calls if self._stream else None,
             session_window=None if plan.read_ahead.used else window,
-            sizing=plan.sizing,
         )
         if watchdog is not None and plan.pool_role == "spare":  # one watchdog would wait for each busy session in turn
             watchdog = InlineWatchdog(f"{declaration.name}-{number}", clock, stops_at_remove=True)
         self.pipeline = build_pipeline(context, source, publisher, lane_group, Waker(wakeup, watchdog), is_first=is_first)
         intake.attach(receiver, lambda: transport.capabilities.records_hand_over)
+        if number % declaration.parallel_lanes == 0:
+            _log_read_ahead(plan, self.read_ahead)
         if is_first:
-            _log_read_ahead(declaration, self.read_ahead, plan.read_ahead)
             _warn_of_locking_timeout(declaration)
             if intake.release_counts(capabilities):
                 _warn_of_returned_successors(declaration)
@@ -309,16 +308,16 @@ def _log_buffered(trigger: str, batch: Sequence[Arrival]) -> None:
     emit_messages("trigger", "buffered", text, ids, level=logging.DEBUG, is_final=False, trigger=trigger)
 
 
-def _log_read_ahead(declaration: Declaration, read_ahead: ReadAhead, decision: ReadAheadDecision) -> None:
+def _log_read_ahead(plan: LanePlan, read_ahead: ReadAhead) -> None:
     """Log the read ahead decision: a warning if a flag has no effect, and at DEBUG level if nothing requested read ahead."""
-    if decision.needs_opt_in or (not decision.used and declaration.destination.read_ahead_allowed is ReadAheadAllowed.YES):
-        level = logging.WARNING
-    else:
-        level = logging.DEBUG if decision.status is ReadAheadStatus.NO else logging.INFO
-    name, status = declaration.name, read_ahead.status.name
-    emit(
-        "trigger", "read_ahead", f"trigger {display_name(name)!r}: {read_ahead.explain()}", level=level, trigger=name, status=status
-    )
+    declaration, name, status = plan.declaration, plan.declaration.name, read_ahead.status
+    is_requested = status is not ReadAheadStatus.NO or declaration.non_persistent == "read_ahead"
+    is_requested |= declaration.destination in declaration.fixed_read_ahead
+    level = plan.read_ahead.ignored_level(declaration.destination, plan.options)
+    level = level or (logging.INFO if is_requested else logging.DEBUG)
+    source = "" if declaration.join is None else f" on {display_name(declaration.destination)}"
+    text = f"trigger {display_name(name)!r}{source}: {read_ahead.explain()}"
+    emit("trigger", "read_ahead", text, level=level, trigger=name, status=status.name)
 
 
 def _check_retention(declaration: Declaration, receiver: Receiver) -> None:

@@ -45,7 +45,7 @@ class LanePool:
         self._trigger = trigger
         self._lane_numbers = lane_numbers
         self._open_lane = open_lane
-        self._group = replace(group, occupied=self._record_load)
+        self._group = replace(group, occupied=self._record_load, retry_standstills=[])
         self._clock = clock
         self._is_elastic = False
         self._wakeup = clock.wakeup()

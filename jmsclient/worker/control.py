@@ -104,4 +104,6 @@ def _summary(trigger: RunningTrigger) -> dict[str, Any]:
         "running": trigger.running,
         "reason": trigger.reason,
         "counters": trigger.counters,
+        "read_ahead": trigger.read_ahead_buffers,
+        "discarded": trigger.buffer["discarded"],
     }

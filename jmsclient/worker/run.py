@@ -218,6 +218,7 @@ class WorkerRun:
         if not config.initial_states:  # skip the warnings in a child of `--workers`, which has only some of the triggers
             for warning in (*TriggerTables().unmatched(config.definitions.values()), *competing_triggers(config.declared())):
                 logger_of("worker").warning("%s", warning)
+            TriggerTables().log_unused_read_ahead(config.definitions.values())
         declarations = self._declarations()
         self.transport = self._connect(declarations)
         self._resources = SendResources(self.transport, self._clock)

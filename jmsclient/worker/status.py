@@ -52,6 +52,9 @@ class TriggerStatus(TypedDict):
     p99: float | None
     kept: int
     taken: int
+    read_ahead: NotRequired[list[dict[str, str | int]]]
+    """See `RunningTrigger.read_ahead_buffers`. Older workers leave out this and `discarded`."""
+    discarded: NotRequired[int]
     finished: int
     dead_lettered: NotRequired[int]
     history_lost: NotRequired[float | None]
@@ -161,6 +164,8 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         p99=durations[len(durations) * 99 // 100] if durations else None,
         kept=buffer["buffered"] - buffer["buffered_taken"],
         taken=buffer["buffered_taken"],
+        read_ahead=trigger.read_ahead_buffers,
+        discarded=buffer["discarded"],
         finished=int(totals["completed"] + totals["duplicate"]),
         dead_lettered=int(totals["dead_lettered"]),
         history_lost=trigger.history_loss_age,

@@ -16,6 +16,7 @@ from typing import Any, get_type_hints
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import ConfigurationError, describe_error
+from jmsclient.events import logger_of
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.jms.settings.tables import (
     TableValue,
@@ -164,6 +165,14 @@ class TriggerTables:
                 hint = f"; did you mean {similar[0]}?" if similar else ""
                 warnings[entry.pattern] = f"{entry.origin} matches no trigger of this worker{hint}"
         return list(warnings.values())
+
+    def log_unused_read_ahead(self, definitions: Iterable[TriggerDefinition]) -> None:
+        """Log each destination table whose read-ahead settings apply to no trigger. It may be meant for another program."""
+        names = [name for each in definitions for source in each.destinations for name in (source.name, source.address)]
+        entries = {entry.pattern: entry for entry in self.destinations.values if entry.key.startswith(("readAhead", "read_ahead"))}
+        for entry in entries.values():
+            if not entry.matches(*names):
+                logger_of("worker").info("%s affects no trigger of this worker: their code names other destinations", entry.origin)
 
 
 def _table_names(definition: TriggerDefinition) -> tuple[str, ...]:

@@ -39,6 +39,7 @@ def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine
     assert [line.split()[:2] for line in table.stdout.splitlines()[1:]] == [["orders", "enabled"]]
     (shown,) = json_lines(jmsclient("triggers", "list", "--format", "json", *control).stdout)
     assert (shown["name"], shown["state"], shown["counters"]["new"]) == (NAME, "enabled", 2)
+    assert (shown["discarded"], shown["read_ahead"], table.stdout.split()[-2:]) == (0, [], ["0", "off"])
 
     running.signal(signal.SIGTERM)
     assert running.wait_for_exit() == 0, running.text()

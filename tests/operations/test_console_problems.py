@@ -80,3 +80,10 @@ def test_database_outage_is_one_row_and_resolves_none_of_its_consequences():
 def test_xml_preview_starts_at_the_content():
     xml = '<?xml version="1.0" encoding="UTF-8" standalone="yes"?>\n<order xmlns="urn:shop">\n  <id>7</id></order>'
     assert ContentFormatter(bodies=True).hint(Message(xml)) == "<order> <id>7</id></order>"
+
+
+@pytest.mark.parametrize("state", ["dead", "silent"])
+@pytest.mark.parametrize("taken", [0, 522])
+def test_taken_messages_of_a_lost_worker_are_possibly_lost(state, taken):
+    problems = find_problems(OVERVIEW | {"workers": [WORKER | {"state": state, "taken": taken}]}, [])
+    assert (f"Possibly lost: {taken} read-ahead messages" in str(problems)) == bool(taken)

@@ -9,6 +9,7 @@ import pytest
 from jmsclient import Message, Worker
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.message import MessageKind, PlainContent
+from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.links import ScriptedReceiver
@@ -119,3 +120,25 @@ def test_buffered_messages_are_in_doubt_if_the_history_loses_data_after_their_re
             server.flushall()
         shop.finish()
         assert ("".join(shop.ran), [message.reason for message in history.in_doubt(Q)]) == (ran, parked)
+
+
+@pytest.mark.rule("TR-53")
+def test_marked_redelivery_is_in_doubt_although_it_is_claimed_with_an_unmarked_one(backend, monkeypatch):
+    delivered, ran, history = Intake.delivered, [], RedisHistory(fakeredis.FakeRedis())
+
+    def mark(intake, batch):
+        for arrival in batch:
+            if arrival.content.body() == "unmarked":
+                arrival.unmarked = True
+        delivered(intake, batch)
+
+    def book(orders: list[str]):
+        ran.extend(orders)
+
+    monkeypatch.setattr(Intake, "delivered", mark)
+    worker = Worker(backend.url, history=history)
+    worker.trigger(Q, batch=2, batch_wait=TIMEOUT)(book)
+    with worker:
+        backend.deliver(Q, ["unmarked", "marked"], 2)
+        wait_until(lambda: ran and not backend.unsettled(Q))
+        assert (ran, [message.reason for message in history.in_doubt(Q)]) == (["unmarked"], ["history_lost"])

@@ -289,9 +289,16 @@ class Broker:
 
         If the deadline passes, writing continues in the background. Messages whose settlement is never written are redelivered.
         """
+        was_running = not self.ended
         self.executor.end()
         if not self.executor.join(self.clock.remaining(deadline)):
             emit("embedded", "close_slow", f"broker {self.name!r} is still closing its store", level=logging.WARNING)
+        elif was_running and self.store is not None:
+            for each in self.dispatcher.queues.values():
+                if each.stored and (count := each.queue.count_non_persistent()):
+                    name, address = display_name(each.destination), each.destination.address
+                    text = f"{count} non-persistent messages on {name!r} end with the embedded broker; send them as persistent"
+                    emit("embedded", "messages_ended", text, level=logging.WARNING, destination=address, count=count)
 
     @property
     def ended(self) -> bool:

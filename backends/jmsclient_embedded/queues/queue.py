@@ -559,6 +559,11 @@ class MessageQueue:
         """Return the visible messages for a browser. See `ReadyMessages.snapshot`."""
         return self._ready.snapshot()
 
+    def count_non_persistent(self) -> int:
+        """Return the number of committed non-persistent messages without an owner."""
+        waiting = (*self.units, *self._schedule, *self._paused.values())
+        return self._ready.count_non_persistent() + sum(not entry.persistent for entry in waiting)
+
     def unheld(self) -> Iterator[QueueEntry]:
         """Yield the messages without an owner.
 

@@ -231,6 +231,11 @@ class ReadyMessages:
             else:
                 yield from new
 
+    def count_non_persistent(self) -> int:
+        """Count without creating entries, which would be slow on a long queue."""
+        items = chain(*self._new, (entry for _, entry in chain(*self._requeued)))
+        return sum(item.remaining if isinstance(item, Texts) else 1 for item in items if not item.persistent)
+
     def snapshot(self) -> Iterator[QueueEntry]:
         """Return an iterator over the current messages in order, which stays valid when the queue changes.
 

@@ -51,8 +51,8 @@ class Context(ABC):
         return self.transport.capabilities
 
     @cached_property
-    def read_ahead_warnings(self) -> set[str]:
-        """The addresses of the queues for which a consumer has already warned that their DEFREADA has no effect."""
+    def read_ahead_warnings(self) -> set[tuple[str, str]]:
+        """The addresses and reasons for which a consumer has already logged that a read-ahead setting has no effect."""
         return set()
 
     @cached_property

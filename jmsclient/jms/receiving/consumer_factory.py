@@ -12,7 +12,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from jmsclient.destination import Destination, Persistence, TemporaryQueue, TemporaryTopic, Topic, display_name, parse_destination
+from jmsclient.destination import (
+    Destination,
+    Persistence,
+    ReadAheadAllowed,
+    TemporaryQueue,
+    TemporaryTopic,
+    Topic,
+    display_name,
+    parse_destination,
+)
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.jms.core.session_core import SessionCore
@@ -50,6 +59,8 @@ class ConsumerRequest:
     spec: ReceiverSpec
     prefetch: int | None
     options: ConsumerOptions
+    has_shared_flag: bool
+    """Whether the code leaves `readAheadAllowed` to the settings, which may be meant for another program."""
     create_reader: Callable[[ConsumerFeed], ConsumerReader]
 
 
@@ -204,6 +215,7 @@ def open_consumer(
         spec=replace(spec, destination=settings.resolve(destination)),
         prefetch=settings.prefetch(destination) if prefetch is None else checked_prefetch(prefetch),
         options=settings.options(destination, options),
+        has_shared_flag=destination.read_ahead_allowed is ReadAheadAllowed.AS_DEST,
         create_reader=create_reader,
     )
     session.context.capabilities.check_destination(request.spec.destination)
@@ -269,8 +281,7 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
     )
     receiver = session.transport_session.open_receiver(replace(spec, buffer=intake.buffer), intake, session.request_deadline())
     decision = _decide(session, spec.destination, receiver, queue, request)
-    if decision.needs_opt_in:
-        _warn_of_missing_opt_in(session, spec.destination, decision)
+    _log_ignored_setting(session, request, decision)
     if decision.used:
         intake.set_window(options.read_ahead_messages, take_on_arrival=True)
     transport = session.context.transport
@@ -317,13 +328,15 @@ def _with_read_ahead(
     return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)
 
 
-def _warn_of_missing_opt_in(session: SessionCore, destination: Destination, decision: ReadAheadDecision) -> None:
-    """Warn once per connection and queue that the queue's DEFREADA has no effect."""
-    warned, address = session.context.read_ahead_warnings, destination.address
-    if address not in warned:
-        warned.add(address)
+def _log_ignored_setting(session: SessionCore, request: ConsumerRequest, decision: ReadAheadDecision) -> None:
+    """Log that a read-ahead setting has no effect, once per connection, destination and reason."""
+    destination, logged = request.spec.destination, session.context.read_ahead_warnings
+    if (level := decision.ignored_level(destination, request.options)) and (destination.address, decision.reason) not in logged:
+        logged.add((destination.address, decision.reason))
+        if request.has_shared_flag and not decision.needs_opt_in:
+            level = logging.INFO
         text = f"{display_name(destination)}: read ahead is not used: {decision.reason}"
-        emit("consumer", "read_ahead_ignored", text, level=logging.WARNING, destination=address)
+        emit("consumer", "read_ahead_ignored", text, level=level, destination=destination.address)
 
 
 def _decide(

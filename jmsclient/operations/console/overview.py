@@ -189,6 +189,7 @@ def _worker_row(process: ProcessSnapshot) -> Json:
         "heard": process.at,
         "problems": status.get("problems"),
         "running": sum(trigger["running"] for trigger in status["triggers"]),
+        "taken": sum(trigger["taken"] for trigger in status["triggers"]),
     }
 
 

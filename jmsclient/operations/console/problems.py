@@ -151,6 +151,7 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
     for worker in workers:
         if worker["state"] == "silent":
             text = "It is stuck, was killed, or cannot reach the history. Its messages are redelivered when it disconnects."
+            text += _possible_loss([worker])
             yield Problem(
                 f"silent:{worker['key']}", "wrong", f"Worker {worker['name']} is not responding", text, since=worker["heard"]
             )
@@ -159,8 +160,13 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
             yield Problem(f"link:{worker['key']}", "wrong", title, "It reconnects automatically.", source="connections")
     if dead := [worker for worker in workers if worker["state"] == "dead"]:
         last = max(dead, key=lambda worker: worker["heard"])
-        text = f"The last was {last['name']}. A dead worker's unacknowledged messages are redelivered."
+        text = f"The last was {last['name']}. A dead worker's unacknowledged messages are redelivered.{_possible_loss(dead)}"
         yield Problem("died", "look", f"{pluralize(len(dead), 'worker')} died in the last ten minutes", text, since=last["heard"])
+
+
+def _possible_loss(workers: list[Json]) -> str:
+    taken = sum(worker.get("taken", 0) for worker in workers)
+    return f" Possibly lost: {pluralize(taken, 'read-ahead message')}, buffered at the last heartbeat." if taken else ""
 
 
 def _health_problems(overview: Json) -> dict[str, Problem]:

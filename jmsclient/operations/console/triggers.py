@@ -60,6 +60,7 @@ class TriggerMetrics:
             for run in trigger["long_runs"]
         ]
         losses = [process.at - age for process, status in process_statuses if (age := status.get("history_lost")) is not None]
+        buffers = {str(each): each for status in statuses for each in status.get("read_ahead", ())}
         return {
             "key": name,
             "name": short_name(name),
@@ -72,6 +73,8 @@ class TriggerMetrics:
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),
             "taken": sum(status["taken"] for status in statuses),
+            "read_ahead": list(buffers.values()) if buffers or all("read_ahead" in status for status in statuses) else None,
+            "discarded": sum(status.get("discarded", 0) for status in statuses),
             "dead_lettered": sum(status.get("dead_lettered", 0) for status in statuses),
             "history_lost_at": max(losses, default=None),
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),

@@ -31,8 +31,8 @@ from jmsclient.trigger.state.work_item import WorkItem
 class DeferredMessages:
     """Holds messages until they are due to be checked again or released.
 
-    At most half the window may wait. Any further message is released at once, and fetching pauses until a message is due. On a
-    Java client the whole window may wait, because each release would use up a delivery (IF-46).
+    Beside the allowance, half the window may wait. Any further message is released at once, and fetching pauses until a message
+    is due. On a Java client the whole window may wait, because each release would use up a delivery (IF-46).
 
     Another delivery of a message that runs in this trigger is due as soon as that run ends. `hold_limit` is the broker's limit in
     seconds for unacknowledged messages. A message is released after half that time, counted from its arrival (RA-15).
@@ -79,7 +79,22 @@ class DeferredMessages:
     @property
     def has_room(self) -> bool:
         """Whether another message may be deferred."""
-        return len(self) < self._sizing.max_deferred
+        waiting = self.waiting() if self._sizing.allowance else []
+        exempt = self._sizing.exempt((arrival.size for arrival in waiting), self._intake.buffer.window_bytes)
+        counted_duplicates = min(len(self._duplicates), len(waiting) - exempt) if waiting else len(self._duplicates)
+        return len(self._failed) + counted_duplicates < self._sizing.max_deferred
+
+    def waiting(self) -> list[Arrival]:
+        """Return the messages that share the allowance: those that wait for a retry, and then the duplicates."""
+        if not (self._in_flight.awaiting_retry or self._duplicates):
+            return []
+        arrivals = [item.arrival for item in self._in_flight.awaiting_retry.values()] + [entry[2] for entry in self._duplicates]
+        return [arrival for arrival in arrivals if id(arrival) in self._intake.buffer.checked_out]  # parked ones need no place
+
+    @property
+    def duplicates_block(self) -> bool:
+        """Whether fetching is paused, mainly because of waiting duplicates."""
+        return self._has_paused_fetching and len(self._duplicates) > len(self._failed)
 
     def _pause_if_full(self) -> bool:
         """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""

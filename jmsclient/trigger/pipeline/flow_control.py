@@ -3,27 +3,28 @@
 `PrefetchPacer` requests as many messages as the handlers started in the last second, and at least one. That keeps the handlers busy
 and leaves the rest to other consumers. `FlowControl` enforces the idle timeout and the broker's hold limit.
 
-Requires the pipeline lock. Rules: RA-13, RA-15, RA-9.
+Requires the pipeline lock, except for reading `standstill`. Rules: RA-13, RA-15, RA-9, TR-57.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
+from jmsclient.events import emit
 from jmsclient.prefetch.overdue import OverdueReleaser
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
-from jmsclient.trigger.pipeline.retry_allowance import RetryAllowance
-from jmsclient.trigger.pipeline.session_window import SessionWindow
-from jmsclient.trigger.pipeline.sizing import PACING_PERIOD, BufferSizing
+from jmsclient.trigger.pipeline.sizing import PACING_PERIOD, BufferSizing, SessionWindow
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.demand import DRAIN_TIMEOUT
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -68,7 +69,7 @@ class PrefetchPacer:
 
 
 class FlowControl:
-    """Requests messages from the broker and releases those buffered for too long.
+    """Requests messages from the broker, releases those buffered for too long, and reports a window full of waiting ones.
 
     `idle_timeout` is the number of seconds after which messages that no handler has taken are released, or 0 for never. It does not
     apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt. `durations` holds
@@ -85,11 +86,11 @@ class FlowControl:
         history_status: HistoryStatus,
         deferred: DeferredMessages,
         policy_runner: PolicyRunner,
-        retry_allowance: RetryAllowance | None,
+        lanes: list[Callable[[], Standstill | None]],
         durations: deque[float],
         sizing: BufferSizing,
     ) -> None:
-        declaration = context.declaration
+        self._declaration = declaration = context.declaration
         name = declaration.name
         self._in_order = declaration.serial or declaration.order_key is not None
         self._clock = context.clock
@@ -105,7 +106,12 @@ class FlowControl:
         self._history_status = history_status
         self._deferred = deferred
         self._policy_runner = policy_runner
-        self.retry_allowance = retry_allowance
+        self._blockers: list[Arrival] = []
+        """The messages that last filled the window. The standstill outlasts their retries, until one of them leaves the lane."""
+        self._began: Standstill | None = None
+        self._lanes = lanes
+        if sizing.allowance is not None:
+            lanes.append(self._own_standstill)
         self._durations = durations
         self._session_window = session_window
         if session_window is not None:
@@ -130,16 +136,41 @@ class FlowControl:
 
     def fit_window(self, ready: Iterable[WorkItem | ResolverCall], *, holds_one: bool) -> None:
         """Adapt the window to the waiting messages, and to the calls that are about to start. See `CrashGuard` for `holds_one`."""
-        allowance, buffer = self.retry_allowance, self._intake.buffer
-        waiting = [] if allowance is None or holds_one else allowance.waiting()
+        buffer = self._intake.buffer
+        waiting = [] if self._sizing.allowance is None or holds_one else self._deferred.waiting()
         was_exempt = buffer.exempt
-        buffer.exempt = self._sizing.exempt((item.arrival.size for item in waiting), buffer.window_bytes) if waiting else 0
+        buffer.exempt = self._sizing.exempt((arrival.size for arrival in waiting), buffer.window_bytes) if waiting else 0
         if self._session_window is not None:
             self._fit_sessions(self._session_window, ready)
         if buffer.exempt != was_exempt:
             self._intake.resize(buffer.window)
-        if allowance is not None and (waiting or allowance.standstill):
-            allowance.check_standstill(waiting)
+        if waiting or self._blockers:
+            self._check_standstill(waiting)
+
+    def _own_standstill(self) -> Standstill | None:
+        return self._began if all(id(arrival) in self._intake.buffer.checked_out for arrival in self._blockers) else None
+
+    @property
+    def standstill(self) -> Standstill | None:
+        """The standstill of the lane that was blocked last, if every lane of the destination is blocked."""
+        blocked = [standstill for lane in self._lanes if (standstill := lane())]
+        return min(blocked, key=lambda each: each.seconds) if len(blocked) == self._declaration.parallel_lanes else None
+
+    def _check_standstill(self, waiting: list[Arrival]) -> None:
+        """Begin a standstill if the waiting messages alone keep the lane from fetching, or end it."""
+        buffer = self._intake.buffer
+        if waiting and (self._deferred.duplicates_block or len(waiting) - buffer.exempt > buffer.refill_threshold):
+            self._blockers = waiting
+            if self._began is None:
+                name = self._declaration.name
+                awaited = "a retry or a running copy" if len(self._deferred) else "a retry"
+                cause = f"{len(waiting)} messages wait for {awaited}, so no more are fetched; fix the cause, or raise prefetch"
+                self._began = Standstill(self._clock, cause)
+                if self.standstill is not None:
+                    text = f"trigger {display_name(name)!r}: {cause}"
+                    emit("trigger", "retries_fill_window", text, level=logging.WARNING, trigger=name)
+        elif self._own_standstill() is None:
+            self._began, self._blockers = None, []
 
     def _fit_sessions(self, window: SessionWindow, ready: Iterable[WorkItem | ResolverCall]) -> None:
         window.observe(ready)
@@ -210,12 +241,12 @@ class FlowControl:
         if self._intake.idle or (self._max_hold and not self._intake.buffered):
             self._intake.request_window()
 
-    def request_more(self, free_slots: int) -> None:
+    def request_more(self, free_slots: int, key_of: Callable[[Arrival], object]) -> None:
         """Request `free_slots` more messages if the window allows, because all buffered messages are blocked while handlers are
         idle.
         """
-        buffer = self._intake.buffer
-        wanted = self._sizing.searching(len(buffer.queue), free_slots, self._durations)
+        buffer, blocked = self._intake.buffer, self._intake.queue.copy()
+        wanted = self._sizing.searching(len(blocked), map(key_of, blocked), free_slots, self._durations, self._pacer.rate)
         buffer.max_prefetched = max(buffer.max_prefetched, wanted)
         self._intake.top_up()
 

@@ -113,6 +113,7 @@ class CallResults:
                 in_flight.failure_streak.reset(items)
             if self._counters.retrying:
                 self._failure_policy.report_retry_successes(items)
+            in_flight.failure_streak.successes += 1
             in_flight.finished += len(items)
             self._durations.append(self._clock.monotonic() - items[0].started)
             self._completions.complete_all(items)

@@ -5,6 +5,7 @@ Rules: IF-17, IF-46, RA-9, TR-57, TR-67.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, islice
@@ -12,18 +13,22 @@ from itertools import accumulate, islice
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.pipeline.history_status import HistoryStatus
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 PACING_PERIOD = 1.0
 """The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
 REFILL_FRACTION = 0.75
 """The fraction of its paced size to which read ahead lets the buffer fall, so that one request fetches many messages."""
 MAX_BLOCKED_WORK = 5.0
-"""The seconds of work that paced read ahead may buffer in search of a free `order_by` key, if all of it has to run in sequence."""
+"""The seconds of work that paced read ahead may buffer in search of a free `order_by` key, for each key and each handler."""
 ASSUMED_CALL_DURATION = 0.25
+MIN_DISCARDABLE = 10
+"""The smallest paced buffer under DELIVER_CURRENT, where a stop does not have to run it."""
 ORDERED_FACTOR = 4
 """Enlarges the window with `order_by`, because messages that wait behind another with the same key keep no handler busy."""
-MAX_EXEMPT_RETRIES = 20
-"""The number of messages that may wait for a retry outside the default window. In an outage, each of them uses up its retries."""
+MAX_EXEMPT = 20
+"""The number of messages that may wait outside the default window, for a retry or for a running copy."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -41,81 +46,109 @@ class SessionPlan:
     may_group: bool
     """Whether the messages of a batch may share a session and a commit."""
 
-    def window(self, waiting: int, *, receives_ahead: bool) -> int:
-        """Return the window, given the number of messages that wait and so need no handler."""
-        return self.limit if receives_ahead else min(self.limit, self.minimum + waiting)
 
-
-@dataclass(frozen=True, kw_only=True, slots=True)
 class BufferSizing:
-    """The size of one lane's buffer. In each method, `rate` is the rate limit per second, or None."""
+    """The size of one lane's buffer. `read_ahead` is its limit or 0. In each method, `rate` is the rate limit per second."""
 
-    window: int
-    """The limit on requested, buffered and running messages. The pace never changes it."""
-    is_paced: bool
-    batch: int
-    limits_search: bool
-    """Whether the search for a free key is limited, because a stop has to run the buffer."""
-    allowance: int | None
-    """The number of waiting messages that do not count against the window, or None if the lane has no `RetryAllowance`."""
-    max_deferred: int
+    def __init__(
+        self,
+        declaration: Declaration,
+        number: int,
+        capabilities: Capabilities,
+        sessions: SessionPlan | None,
+        read_ahead: int,
+        *,
+        is_fixed: bool,
+    ) -> None:
+        """`is_fixed` is whether a setting, the transaction or a non-durable subscription dictates the size."""
+        window, lanes = declaration.window, declaration.parallel_lanes
+        discards = declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
+        self.window = read_ahead or window
+        """The limit on requested, buffered and running messages. The pace never changes it."""
+        prefetches = declaration.prefetch is None or (sessions is not None and sessions.may_receive_ahead)
+        self.is_paced = declaration.rate_limit is not None or (not is_fixed if read_ahead else prefetches)
+        self.max_deferred = max(1, window // 2) if capabilities.prefetch_by_default else max(window, read_ahead)
+        self.allowance: int | None = None
+        """The number of waiting messages that do not count against the window, or None if the lane has no allowance."""
+        if declaration.durable and not (read_ahead or is_fixed or declaration.serial):
+            share, limit = len(range(number % lanes, MAX_EXEMPT, lanes)), capabilities.max_unsettled
+            self.allowance = share if limit is None else min(share, limit - window)
+        self._floor = MIN_DISCARDABLE if read_ahead and discards else 0
+        self._limits_search = read_ahead > 0 and not (is_fixed or discards)  # because a stop has to run the buffer
+        self._batch, self._concurrency, self._reads_ahead = declaration.batch, declaration.concurrency, read_ahead > 0
 
     def paced(self, pace: int, idle_slots: int, rate: float | None, remaining: int = 0) -> int:
         """Return how many messages to prefetch if the handlers start `pace` per period, and `idle_slots` have no message.
 
         A lane that requests in bulk passes the number of `remaining` messages, and gets no more while those nearly suffice.
         """
-        limit = max(self.batch, pace)
-        target = (limit if rate is None else min(limit, int(rate * PACING_PERIOD))) + idle_slots
+        limit = max(self._batch, pace)
+        target = (max(self._floor, limit) if rate is None else min(limit, int(rate * PACING_PERIOD))) + idle_slots
         if limit < self.window and target * REFILL_FRACTION < remaining < target:
-            return remaining
+            return max(self._floor, remaining)
         return target
 
-    def searching(self, buffered: int, idle_slots: int, durations: Sequence[float]) -> int:
-        """Return how many messages to prefetch if all buffered ones have busy keys. `durations` are those of the calls so far."""
-        wanted = buffered + idle_slots
-        if not self.limits_search:
+    def searching(
+        self, buffered: int, keys: Iterable[object], idle_slots: int, durations: Sequence[float], rate: float | None
+    ) -> int:
+        """Return how many messages to prefetch if all buffered ones have busy `keys`. `durations` are those of recent calls."""
+        wanted = buffered + max(idle_slots, buffered // 4 if self._reads_ahead and rate is None else 0)  # to save round trips
+        if not self._limits_search:
             return wanted
+        if rate is not None:
+            wanted = min(wanted, int(rate * MAX_BLOCKED_WORK))
         recent = list(islice(reversed(durations), 20)) or [ASSUMED_CALL_DURATION]
         seconds = sum(recent) / len(recent)
         if wanted * seconds <= MAX_BLOCKED_WORK:
             return wanted
-        return int(MAX_BLOCKED_WORK / seconds)
+        calls = int(MAX_BLOCKED_WORK / seconds)
+        room = calls - max(Counter(keys).values(), default=0)  # every further message may have the most frequent key
+        return min(wanted, buffered + room, calls * self._concurrency * self._batch)
 
     def exempt(self, sizes: Iterable[int], max_bytes: int) -> int:
         """Return how many waiting messages with these sizes fit into the allowance."""
         return sum(total <= max_bytes for total in accumulate(islice(sizes, self.allowance or 0)))
 
 
-def size_buffer(
-    declaration: Declaration,
-    number: int,
-    capabilities: Capabilities,
-    sessions: SessionPlan | None,
-    *,
-    read_ahead: int,
-    has_default_window: bool,
-    is_stored: bool,
-) -> BufferSizing:
-    """Return the sizing of a lane. `read_ahead` is its limit or 0, and `is_stored` is whether a backlog can wait in the broker."""
-    window, lanes, allowance = declaration.window, declaration.parallel_lanes, None
-    discards = declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
-    if read_ahead:
-        is_paced = not discards and is_stored and declaration.destination not in declaration.fixed_read_ahead
-    else:
-        is_paced = declaration.prefetch is None or (sessions is not None and sessions.may_receive_ahead)
-        if declaration.durable and has_default_window and not declaration.serial:
-            allowance = len(range(number % lanes, MAX_EXEMPT_RETRIES, lanes))
-            if capabilities.max_unsettled is not None:
-                allowance = min(allowance, capabilities.max_unsettled - window)
-    return BufferSizing(
-        window=read_ahead or window,
-        is_paced=is_paced or declaration.rate_limit is not None,
-        batch=declaration.batch,
-        limits_search=read_ahead > 0 and is_paced and not discards,
-        allowance=allowance,
-        max_deferred=max(1, window // 2) if capabilities.prefetch_by_default else max(window, read_ahead),
-    )
+class SessionWindow:
+    """The window of one lane, which follows its history and its waiting messages within the bounds of `plan`.
+
+    A message that is received but not started is redelivered after a crash, and only a history can then tell that it is New. So the
+    window exceeds the handlers' capacity only as far as the history makes that safe.
+    """
+
+    def __init__(self, plan: SessionPlan, batch: int) -> None:
+        self.plan = plan
+        self.receives_ahead = False
+        self._batch = batch
+        self._is_checked = True
+        self._was_skipped = False  # whether a message has ever run unchecked, because it had no id or was not persistent
+        self._is_cautious = True  # whether the history may have lost entries, according to the last new message's claim (TR-53)
+
+    def group_size(self) -> int:
+        """Return how many messages may share a commit. After a rollback, the history must recognise those that have run."""
+        return self._batch if self._is_checked else 1
+
+    def may_share(self) -> bool:
+        """Return whether the messages of different calls may share a commit, under the same condition."""
+        return self.plan.may_share and self._is_checked
+
+    def observe(self, calls: Iterable[WorkItem | ResolverCall]) -> None:
+        """Learn from the calls that are about to start whether the history would recognise a redelivery."""
+        for item in calls:
+            if not isinstance(item, WorkItem) or item.entry is not None or item.retries or item.unrecorded:
+                continue
+            if item.claimed:
+                self._is_cautious = item.history_lost
+            else:
+                self._was_skipped = True
+
+    def fit(self, history: HistoryStatus, waiting: int) -> int:
+        """Return the window, given the number of messages that wait for a retry or a lease and so need no handler."""
+        self._is_checked = not (self._was_skipped or history.is_bypassed)
+        is_trusted = self._is_checked and history.probe_at is None and not self._is_cautious
+        self.receives_ahead = self.plan.may_receive_ahead and is_trusted
+        return self.plan.limit if self.receives_ahead else min(self.plan.limit, self.plan.minimum + waiting)
 
 
 def plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool, broker_orders: bool) -> SessionPlan:

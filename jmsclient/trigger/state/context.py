@@ -24,6 +24,8 @@ class StopFlags:
 
     stopping: bool = False
     """Whether the trigger is stopping, and so starts no new messages."""
+    winds_down: bool = False
+    """Whether a stop has begun with a `WindDown`."""
     detached: bool = False
     """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
     skips_retries: bool = False

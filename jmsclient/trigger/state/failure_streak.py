@@ -20,6 +20,9 @@ class FailureStreak:
         """Each failed message's `WorkItem.number` by its id, so that several deliveries of one message count once."""
         self.reached_at = 0.0
         """The time at which the streak reached its limit."""
+        self.successes = 0
+        """Increases whenever calls succeed. Postponed retries follow this and `call_failed_at`, even without `suspend_after`."""
+        self.call_failed_at = 0.0
         self._last_success = -1
 
     def add(self, item: WorkItem, limit: int, now: float) -> None:

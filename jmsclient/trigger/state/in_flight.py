@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 
 from jmsclient.errors import MessageFormatError
 from jmsclient.history.contract import DocumentHistory
@@ -109,6 +110,7 @@ class InFlight:
         self.running: dict[int, WorkItem] = {}
         self.awaiting_retry: dict[int, WorkItem] = {}
         """The running messages that wait for the delay of a retry to end."""
+        self.has_allowance = False
         self.finished = 0
         """The number of messages whose handlers have ended and will not be retried in place."""
         self.duplicate_waiters = duplicate_waiters
@@ -137,6 +139,11 @@ class InFlight:
     def untrack(self, item: WorkItem) -> None:
         """Remove the message from the running messages. The caller must settle it or store it elsewhere."""
         self.running.pop(id(item), None)
+
+    def is_beyond(self, item: WorkItem, window: int) -> bool:
+        """Return whether older messages fill the window, so that only the allowance has admitted this one (TR-57)."""
+        fetched = (other for other in self.running.values() if other.parked is None)
+        return self.has_allowance and len(self.running) > window and item in islice(fetched, window, None)
 
     def is_being_dead_lettered(self, item: WorkItem) -> bool:
         """Return whether another delivery of the same message is being dead-lettered and is not settled yet."""

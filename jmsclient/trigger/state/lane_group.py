@@ -145,6 +145,8 @@ class LaneGroup:
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
     """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
+    retry_standstills: list[Callable[[], Standstill | None]] = field(default_factory=list)
+    """A query for each lane of one destination. See `FlowControl.standstill`."""
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
     paused_counts: dict[str | None, int] = field(default_factory=dict)

@@ -124,6 +124,8 @@ class WorkItem:
     """Whether the history has refused to store the message."""
     parked: ParkedMessage | None = None
     """The parked message from which this item was restored, or None (TR-34)."""
+    postponable_until: float = math.inf
+    """The time after which no retry is postponed, because of the broker's hold limit."""
     renew_at: float | None = None
     renew_until: float | None = None
     requeued: bool = False

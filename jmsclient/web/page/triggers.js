@@ -7,6 +7,7 @@ import { cell, row, table } from "./tables.js";
 import { duration, elapsed, number, pluralize, rate } from "./words.js";
 
 export function triggersTable(triggers) {
+	const hasDiscards = triggers.some((trigger) => trigger.discarded);
 	const rows = triggers.map((trigger) => {
 		const sources = trigger.destinations.join(", ");
 		const busy = trigger.running;
@@ -37,7 +38,8 @@ export function triggersTable(triggers) {
 				cell(duration(trigger.median), "number wide"),
 				cell(duration(trigger.p99), "number wide"),
 				cell(number(trigger.kept), "number wide"),
-				cell(number(trigger.taken), "number wide"),
+				cell(trigger.read_ahead?.length === 0 ? "off" : number(trigger.taken), "number wide"),
+				...(hasDiscards ? [cell(number(trigger.discarded), "number wide")] : []),
 			],
 			() => triggerDetails(trigger),
 		);
@@ -54,6 +56,7 @@ export function triggersTable(triggers) {
 			["p99", "number wide"],
 			["Prefetched", "number buffer wide"],
 			["Read ahead", "number buffer wide"],
+			...(hasDiscards ? [["Discarded", "number buffer wide"]] : []),
 		],
 		rows,
 		"No triggers are running.",
@@ -63,6 +66,7 @@ export function triggersTable(triggers) {
 function triggerDetails(trigger) {
 	const stuck = trigger.long_runs;
 	const enabled = trigger.state === "enabled";
+	const buffers = trigger.read_ahead?.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
 	const free = (runs, name) =>
 		performAction(
 			{ act: "free", on: [trigger.key], tokens: runs.map((run) => run.token) },
@@ -116,5 +120,6 @@ function triggerDetails(trigger) {
 				h("span", null, enabled ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
 			),
 		),
+		Boolean(buffers) && h("p", null, `Reads ahead ${buffers}. Discarded since the workers started: ${trigger.discarded}.`),
 	);
 }

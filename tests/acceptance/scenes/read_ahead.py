@@ -101,7 +101,7 @@ def stop_a_trigger_with_a_filled_buffer(stage, policy, settings, is_mixed):
         show_all([message])
 
     def is_filled():
-        # Under DELIVER_ALL, the buffer's size follows the handlers' pace.
+        # The buffer follows the handlers' pace. Under DELIVER_CURRENT it holds at least ten, which reach the persistent message.
         buffer = worker.triggers[TRIGGER].buffer
         has_fetched = delivers_all or buffer["fetched"] >= 26 + is_mixed
         return len(blocked) == settings.get("concurrency", 1) and buffer["buffered"] and has_fetched

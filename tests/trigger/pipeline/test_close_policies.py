@@ -1,4 +1,4 @@
-"""What a stopping trigger starts under DELIVER_CURRENT, and how much it reads ahead under DELIVER_ALL (RA-16, RA-9)."""
+"""What a stopping trigger starts under DELIVER_CURRENT, and how much it reads ahead (RA-16, RA-9)."""
 
 import asyncio
 import threading
@@ -62,6 +62,7 @@ class Handlers:
     ],
 )
 @pytest.mark.parametrize("has_history", [False, True])
+@pytest.mark.usefixtures("fixed_read_ahead")
 def test_no_non_persistent_message_starts_after_the_stop_request(broker, events, handler, settings, has_history):
     handlers, history = Handlers(), MemoryHistory()
     worker = Worker(broker.url, history=history if has_history else None)
@@ -124,6 +125,7 @@ def test_stop_discards_a_message_that_waits_for_a_retry_and_stores_one_that_fail
     assert report.released == ("2" not in handlers.texts)
 
 
+@pytest.mark.usefixtures("fixed_read_ahead")
 def test_stop_discards_non_persistent_messages_that_a_backend_keeps(broker, monkeypatch):
     delivered = Intake.delivered
 
@@ -142,8 +144,10 @@ def test_stop_discards_non_persistent_messages_that_a_backend_keeps(broker, monk
         handlers.proceed.set()
         (report,) = worker.stop().triggers
     assert (handlers.texts, report.discarded, report.released) == (["0"], len(TEXTS) - 1, 0)
+    assert broker.waiting(Q) == []
 
 
+@pytest.mark.usefixtures("fixed_read_ahead")
 def test_suspension_discards_nothing(broker):
     handlers, worker = Handlers(), Worker(broker.url, history=None)
     worker.trigger(CURRENT, name="t")(handlers.plain)
@@ -226,12 +230,13 @@ def test_quick_trigger_reaches_the_whole_buffer(backend, with_manual_clock):
     [
         (f"{Q}?readAheadAllowed=YES", {}, None, True),
         (f"{Q}?readAheadAllowed=YES", {}, "1000", False),
-        (CURRENT, {}, None, False),
+        (CURRENT, {}, None, True),
+        (CURRENT, {}, "1000", False),
         ("topic:///prices?readAheadAllowed=YES", {}, None, False),
         ("topic:///prices?readAheadAllowed=YES", {"subscription": "shop"}, None, True),
     ],
 )
-def test_only_a_default_buffer_that_a_stop_must_run_is_paced(tmp_path, monkeypatch, source, settings, size, is_paced):
+def test_only_a_default_buffer_whose_backlog_can_wait_is_paced(tmp_path, monkeypatch, source, settings, size, is_paced):
     if size:
         (file := tmp_path / "jmsclient.toml").write_text(f'[destinations.prices]\nname = "P.1"\nread_ahead_messages = {size}')
         monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
@@ -239,4 +244,33 @@ def test_only_a_default_buffer_that_a_stop_must_run_is_paced(tmp_path, monkeypat
     worker.trigger(source, name="t", **settings)(Handlers().plain)
     with worker:
         wait_until(lambda: worker.triggers["t"].buffer["granted"])
-        assert (worker.triggers["t"].buffer["granted"] < 10) == is_paced
+        assert (worker.triggers["t"].buffer["granted"] < (12 if source == CURRENT else 10)) == is_paced
+
+
+@pytest.mark.rule("RA-9")
+@pytest.mark.parametrize("source", [f"{Q}?readAheadAllowed=YES", CURRENT])
+def test_buffer_shrinks_after_a_quick_handler_has_become_slow(backend, clock, with_manual_clock, source):
+    worker, buffered = with_manual_clock(Worker(backend.url, history=None)), []
+
+    @worker.trigger(source, name="t")
+    def store(price: str):
+        buffered.append(worker.triggers["t"].buffer["buffered"])
+        if price == "slow":
+            clock.advance(0.25)
+
+    with worker:
+        backend.deliver(Q, ["quick"] * 60 + ["slow"] * 200, persistent=False)
+        wait_until(lambda: len(buffered) == 260)
+    assert max(buffered[:80]) > 30
+    assert max(buffered[160:]) <= 11
+
+
+@pytest.mark.rule("RA-9")
+@pytest.mark.parametrize(("source", "run_length"), [(f"{Q}?readAheadAllowed=YES", 15), (CURRENT, 60)])
+def test_keys_that_arrive_in_runs_run_side_by_side(backend, source, run_length):
+    handlers, worker = Handlers(), Worker(backend.url, history=None)
+    worker.trigger(source, name="t", concurrency=4, order_by=lambda message: message.text)(handlers.plain)
+    with worker:
+        backend.deliver(Q, sorted("abcd" * run_length), persistent=False)
+        wait_until(lambda: sorted(handlers.texts) == list("abcd"))
+        handlers.proceed.set()

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import ExitStack
 from dataclasses import replace
 from uuid import uuid4
 
@@ -68,11 +69,13 @@ def test_standstill_begins_at_the_limit_and_ends_with_the_outage(backend, tmp_pa
         assert 28 <= count <= 30
         assert "prefetch" in standstill.cause
         clock.advance(4)
-        wait_until(lambda: trigger.counters["retrying"] == 2 * count and waiting(trigger) >= count)
+        wait_until(lambda: trigger.counters["retrying"] == count + 10 and waiting(trigger) >= count)
         assert (trigger.standstills["retry"], trigger.buffer["fetched"]) == (standstill, count)
         assert [event.name for event in events].count("retries_fill_window") == 1
         is_up.set()
         clock.advance(4)
+        wait_until(lambda: trigger.counters["completed"] >= 10)
+        clock.advance(1)
         wait_until(lambda: trigger.counters["completed"] == 50 and trigger.standstills["retry"] is None)
 
 
@@ -80,7 +83,7 @@ def test_standstill_begins_at_the_limit_and_ends_with_the_outage(backend, tmp_pa
 def test_other_triggers_have_no_allowance(start, settings):
     trigger = start(notify, ["down"], retry=LATER, **{"concurrency": 4, **settings})
     wait_until(lambda: waiting(trigger))
-    assert trigger.pipeline._parts.flow_control.retry_allowance is None
+    assert trigger._first_lane.plan.sizing.allowance is None
 
 
 def test_waiting_messages_are_exempt_only_within_the_byte_limit(start, tmp_path, monkeypatch):
@@ -126,3 +129,95 @@ def test_abandoned_call_suspends_only_a_trigger_that_suspends_on_failures(start,
             assert trigger.reason is None
     finally:
         answer.set()
+
+
+@pytest.fixture
+def outage(tmp_path, with_manual_clock):
+    """Return a function that starts a trigger whose window waits for `window_delay`, and that has two due retries beyond it."""
+    with ExitStack() as stack:
+
+        def begin(clock, window_delay=600, times=5, **capabilities):
+            broker = stack.enter_context(ScriptedBackend(replace(DEFAULT_CAPABILITIES, **capabilities)))
+            worker, runs = with_manual_clock(Worker(broker.url, history=f"sqlite:{tmp_path}/history.db")), []
+
+            @worker.trigger("orders", name="t", concurrency=4, retry=Retry(times), on_error="acknowledge")
+            def call(customer: str):
+                runs.append(customer)
+                if customer != "up":
+                    raise TransientError(retry_after=window_delay if customer == "inside" else 1)
+
+            def retries_after(seconds):
+                clock.advance(seconds)
+                for _ in range(3):  # a due retry starts within one whole iteration
+                    trigger.pipeline.post((iterated := threading.Event()).set)
+                    assert iterated.wait(TIMEOUT)
+                    wait_until(lambda: waiting(trigger) == trigger.pipeline.active_messages)
+                return runs.count("beyond") - 2
+
+            trigger = stack.enter_context(worker).triggers["t"]
+            broker.deliver("orders", ["inside"] * 10 + ["beyond"] * 2)
+            wait_until(lambda: waiting(trigger) == 12)
+            assert retries_after(2) == 0
+            return broker, worker, retries_after
+
+        yield begin
+
+
+def test_success_ends_the_postponement(outage, clock):
+    broker, worker, retries_after = outage(clock)
+    broker.deliver("orders", "up")
+    wait_until(lambda: worker.triggers["t"].counters["completed"])
+    assert [retries_after(1), retries_after(2)] == [2, 2]
+
+
+def test_quiet_period_ends_the_postponement(outage, clock):
+    _, _, retries_after = outage(clock)
+    assert [retries_after(27), retries_after(1)] == [0, 2]
+
+
+def test_postponement_ends_before_the_hold_limit(outage, clock):
+    _, _, retries_after = outage(clock, window_delay=9, hold_limit=40)
+    assert [retries_after(7), retries_after(9), retries_after(2)] == [0, 0, 2]
+
+
+def test_last_retry_waits_again_once_it_is_in_the_window(outage, clock):
+    _, _, retries_after = outage(clock, window_delay=5, times=1)
+    assert [retries_after(3), retries_after(0.5), retries_after(1)] == [0, 0, 2]
+
+
+@pytest.mark.parametrize("is_free", [True, False])
+def test_stop_does_not_wait_for_a_postponed_retry(outage, clock, is_free):
+    broker, worker, _ = outage(clock, release_without_count=is_free)
+    worker.stop()
+    assert len(broker.waiting("orders")) == 12
+
+
+def test_standstill_of_all_lanes_is_reported(start):
+    trigger = start(notify, ["down"] * 60, retry=LATER, concurrency=2, transacted=True)
+    wait_until(lambda: trigger.standstills["retry"])
+    assert waiting(trigger) >= 36
+
+
+@pytest.mark.rule("TR-67")
+def test_waiting_copies_share_the_allowance_and_its_standstill(tmp_path):
+    finish, runs = threading.Event(), []
+
+    def export(job: str):
+        runs.append(job)
+        if job == "long":
+            finish.wait(TIMEOUT)
+
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=False)) as broker:
+        worker = Worker(broker.url, history=f"sqlite:{tmp_path}/history.db")
+        worker.trigger("orders", name="t", concurrency=4, id_from=lambda message: message.text)(export)
+        with worker:
+            trigger = worker.triggers["t"]
+            broker.deliver("orders", ["long"] * 21 + ["short"])
+            wait_until(lambda: "short" in runs)
+            assert trigger.standstills["retry"] is None
+            broker.deliver("orders", ["long"] * 20)
+            wait_until(lambda: trigger.standstills["retry"])
+            assert "running copy" in trigger.standstills["retry"].cause
+            finish.set()
+            wait_until(lambda: trigger.counters["duplicate"] == 40 and trigger.standstills["retry"] is None)
+    assert sorted(runs) == ["long", "short"]

@@ -2,11 +2,12 @@
 
 import pytest
 
-from jmsclient.destination import Queue
+from jmsclient import DefaultReadAhead, Queue, Topic
 from jmsclient.history import open_history
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.pipeline.sizing import size_buffer
+from jmsclient.trigger.pipeline.plan import plan_lane
+from jmsclient.trigger.subscription import receiver_spec
 
 pytestmark = pytest.mark.rule("RA-9")
 ALL, CURRENT = "DELIVER_ALL", "DELIVER_CURRENT"
@@ -14,10 +15,11 @@ ALL, CURRENT = "DELIVER_ALL", "DELIVER_CURRENT"
 
 def sizing(policy, is_stored=True, **settings):
     """Return the sizing of a trigger that reads ahead under `policy`, or not at all if that is None."""
-    queue = Queue("prices", read_ahead_close_policy=policy or CURRENT)
-    trigger = Declaration(name="t", destination=queue, function=lambda body: None, **settings)
-    limit, is_default = 1000 if policy else 0, "prefetch" not in settings
-    return size_buffer(trigger, 0, DEFAULT_CAPABILITIES, None, read_ahead=limit, has_default_window=is_default, is_stored=is_stored)
+    kind = Queue if is_stored else Topic
+    source = kind("prices", read_ahead_allowed="YES" if policy else "NO", read_ahead_close_policy=policy or CURRENT)
+    trigger = Declaration(name="t", destination=source, function=lambda body: None, non_persistent="read_ahead", **settings)
+    spec = receiver_spec(trigger, DEFAULT_CAPABILITIES)
+    return plan_lane(trigger, 0, DEFAULT_CAPABILITIES, spec, None, DefaultReadAhead.UNKNOWN).sizing
 
 
 @pytest.mark.parametrize(
@@ -30,7 +32,7 @@ def sizing(policy, is_stored=True, **settings):
         (None, {"prefetch": 50, "rate_limit": "5/s"}, 50, True),
         (ALL, {}, 1000, True),
         (ALL, {"is_stored": False}, 1000, False),
-        (CURRENT, {}, 1000, False),
+        (CURRENT, {}, 1000, True),
         (CURRENT, {"is_stored": False}, 1000, False),
     ],
 )
@@ -48,6 +50,9 @@ def test_window_follows_the_settings(policy, settings, window, is_paced):
         (ALL, 100, 0, None, 75, 100),
         (ALL, 1000, 0, None, 900, 1000),
         (ALL, 100, 1, 0.5, 0, 1),
+        (CURRENT, 2, 0, None, 0, 10),
+        (CURRENT, 2, 0, None, 9, 10),
+        (CURRENT, 40, 0, None, 0, 40),
         (CURRENT, 2, 0, 50, 0, 2),
     ],
 )
@@ -62,3 +67,21 @@ def test_prefetch_follows_the_pace(policy, pace, idle_slots, rate, remaining, si
 def test_allowance_exempts_waiting_messages(tmp_path, policy, concurrency, sizes, count):
     with open_history(f"sqlite:{tmp_path}/history.db") as history:
         assert sizing(policy, concurrency=concurrency, history=history).exempt(sizes, 100) == count
+
+
+@pytest.mark.parametrize(
+    ("policy", "keys", "durations", "rate", "size"),
+    [
+        (ALL, "a" * 19, [], None, 20),
+        (ALL, "a" * 10, [0.5], None, 10),
+        (ALL, "ab" * 8, [0.5], None, 18),
+        (ALL, "abcde" * 8, [0.5], None, 40),
+        (ALL, "ab" * 8, [0.5], 2, 10),
+        (ALL, "a" * 500, [0.0], None, 625),
+        (ALL, "a", [60], None, 0),
+        (CURRENT, "a" * 500, [60], None, 625),
+        (None, "a" * 50, [60], None, 52),
+    ],
+)
+def test_search_for_a_free_key_is_limited_per_key_and_per_handler(policy, keys, durations, rate, size):
+    assert sizing(policy, concurrency=4, order_by="key").searching(len(keys), keys, 2, durations, rate) == size

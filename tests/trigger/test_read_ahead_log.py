@@ -1,0 +1,59 @@
+"""The log names read-ahead settings that have no effect, and messages that end with the embedded broker."""
+
+from logging import DEBUG, INFO, WARNING
+
+import pytest
+
+from jmsclient import AcknowledgeMode, Worker, connect
+from tests.support.recorded import named
+
+
+def show(price: str):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("source", "mode", "prefetch", "levels"),
+    [
+        ("prices?RAALD=YES", "CLIENT", None, [WARNING]),
+        ("prices?RAALD=YES", "AUTO", 0, [WARNING]),
+        ("prices?RACP=DELIVER_CURRENT", "AUTO", None, [INFO]),
+        ("shared", "CLIENT", None, [INFO]),
+        ("prices?RAALD=YES", "AUTO", None, []),
+        ("prices", "CLIENT", None, []),
+    ],
+)
+def test_consumer_reports_an_ignored_setting_once(backend, events, monkeypatch, source, mode, prefetch, levels):
+    monkeypatch.setenv("JMSCLIENT_DESTINATIONS__SHARED__READAHEADALLOWED", "YES")
+    with connect(backend.url) as connection:
+        for _ in range(2):
+            connection.create_session(AcknowledgeMode[mode]).create_consumer(source, prefetch=prefetch)
+    assert [event.level for event in named(events, "read_ahead_ignored")] == levels
+
+
+def test_join_reports_each_destination(backend, events, tmp_path):
+    worker = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db")
+    worker.join(["a", "b?RAALD=YES", "c?RACP=DELIVER_CURRENT"], "or", "key", name="t")(show)
+    with worker:
+        assert [event.level for event in named(events, "read_ahead")] == [DEBUG, WARNING, INFO]
+
+
+@pytest.mark.parametrize(("table", "count"), [("prices", 0), ("p*", 0), ("price", 1), ("PRICES", 1)])
+def test_worker_reports_a_table_that_matches_no_trigger(backend, tmp_path, monkeypatch, caplog, table, count):
+    (file := tmp_path / "jmsclient.toml").write_text(f'[destinations."{table}"]\nreadAheadAllowed = "YES"\nread_ahead_messages = 5')
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
+    worker = Worker(backend.url, history=None)
+    worker.trigger("prices")(show)
+    with caplog.at_level(INFO, "jmsclient"), worker:
+        assert caplog.text.count("affects no trigger") == count
+
+
+def test_embedded_broker_names_the_non_persistent_messages_that_end_with_it(tmp_path, events):
+    with connect(f"embedded:?store={tmp_path}/shop.db") as connection:
+        session = connection.create_session()
+        session.create_producer("prices", persistent=False).send_many(["1"] * 150)
+        session.create_producer("rates", persistent=False, delivery_delay=600).send("1")
+        session.create_producer("orders").send("1")
+        assert session.create_consumer("prices").receive(30)
+    counts = {event.fields["destination"]: event.fields["count"] for event in named(events, "messages_ended")}
+    assert counts == {"queue:///prices": 149, "queue:///rates": 1}
