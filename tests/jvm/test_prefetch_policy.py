@@ -87,3 +87,29 @@ def test_run_after_a_short_one_must_be_long_enough_to_pay():
     traffic = Traffic(break_even=200)
     for run, starts in [(50, True), (250, False), (250, False), (400, True), (110, True), (250, False)]:
         assert (bool(traffic.flow(run, 1000)), traffic.flow(1, 1000, persistent=True)) == (starts, 0)
+
+
+def test_few_quick_messages_do_not_start_the_prefetch():
+    traffic = Traffic()
+    traffic.flow(20, 2000, finishes=False)
+    assert traffic.flow(15, 2000) == 0 < traffic.flow(1, 2000)
+
+
+def test_pace_just_below_the_threshold_does_not_end_the_prefetch():
+    traffic = Traffic()
+    assert (traffic.flow(60, 60), traffic.flow(200, 40)) == (56, 56)
+
+
+def test_failure_does_not_shorten_the_wait_after_a_persistent_message():
+    traffic = Traffic()
+    traffic.flow(1, 1000, persistent=True)
+    traffic.policy.interrupt()
+    assert traffic.flow(99, 1000) == 0 < traffic.flow(1, 1000)
+
+
+@pytest.mark.parametrize(("seconds", "is_on"), [(10, True), (20, False)])
+def test_prefetch_that_keeps_its_consumer_ends_only_when_idle(seconds, is_on):
+    traffic = Traffic()
+    traffic.flow(50, 100)
+    traffic.policy.update(traffic.buffer, traffic.now + seconds, keeps_consumer=True)
+    assert bool(traffic.policy.size) == is_on

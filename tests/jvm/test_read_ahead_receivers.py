@@ -6,10 +6,11 @@ import pytest
 
 from jmsclient import Queue
 from jmsclient.concurrency.waits import as_steps
-from jmsclient.errors import ConnectionLostError
+from jmsclient.errors import ConnectionLostError, JmsClientError
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.receiver import ConsumerPlan
+from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
 from tests.support.fake_jms import INDIVIDUAL, FakeContext, FakeProvider, FakePump
@@ -20,7 +21,7 @@ each_concurrency = pytest.mark.parametrize("concurrency", [1, 4])
 
 
 class Application:
-    def __init__(self, provider, client, concurrency, window=100, max_sessions=100):
+    def __init__(self, provider, client, concurrency, window=100, max_sessions=100, is_trigger=True):
         self.provider, self.ran, self.peak_sessions = provider, [], 0
         self.context = context = FakeContext(provider, max_sessions)
         context.profile.overfetches_after_timeout = client in ("overfetch", CLIENTS[3])
@@ -31,7 +32,7 @@ class Application:
         self.intake = intake = Intake(
             window=window, refill=100, take_on_arrival=True, clock=context.clock, on_arrival=lambda: None, on_batch=self._check
         )
-        plan = ConsumerPlan(handlers=concurrency, groups="possible" if concurrency == 1 else "ignored")
+        plan = ConsumerPlan(handlers=concurrency, groups="possible" if concurrency == 1 else "ignored") if is_trigger else None
         spec = ReceiverSpec(
             destination=Queue("prices"), read_ahead=True, concurrency=concurrency, consumers=plan, buffer=intake.buffer
         )
@@ -168,3 +169,107 @@ def test_slow_application_keeps_the_consumer_of_its_message_groups(monkeypatch):
     owners = dict(provider.owners)
     application.run(5, 10)
     assert (provider.owners, len(provider.prefetches)) == (owners, 1)
+
+
+def fail_once(provider, operation):
+    """Make the next operation of this kind fail."""
+    pending = [operation]
+
+    def may_fail(name):
+        if name in pending:
+            raise JmsClientError(f"the {pending.pop()} failed")
+
+    provider.may_fail = may_fail
+
+
+def during_overlapping_commit(monkeypatch):
+    """Return an ordered application whose commits run only when its receiver waits for them."""
+    provider = prices(monkeypatch, 80)
+    application = Application(provider, "prefetch", 1)
+    monkeypatch.setattr(application.receiver._committer, "post", lambda _: None)
+    provider.run_until(lambda: any(session.held for session in provider.sessions))
+    return provider, application
+
+
+def test_message_does_not_overtake_a_failed_commit(monkeypatch):
+    provider, application = during_overlapping_commit(monkeypatch)
+    monkeypatch.setattr(application.receiver, "_may_overlap", lambda: False)
+    fail_once(provider, "commit")
+    provider.run_until(lambda: len(provider.consumed) == 80)
+    application.handle(80)
+    assert application.ran == list(range(80))
+
+
+def test_drain_waits_for_an_overlapping_commit(monkeypatch):
+    provider, application = during_overlapping_commit(monkeypatch)
+    next(as_steps(application.receiver.drain, None))
+    provider.run_until(lambda: not application.context.pending)
+    assert application.intake.buffered == len(provider.counts)
+
+
+def test_demand_for_an_overlapping_commit_is_not_withdrawn(monkeypatch):
+    _, application = during_overlapping_commit(monkeypatch)
+    assert application.receiver.withdraw() == application.intake.buffer.granted - 1
+
+
+@pytest.mark.parametrize(
+    ("concurrency", "groups", "traits", "is_trigger"),
+    [(1, 0, QueueTraits(1), False), (1, 0, None, True), (4, 3, QueueTraits(100), True)],
+    ids=["exclusive queue", "undescribed queue", "message groups"],
+)
+def test_messages_that_may_be_tied_to_a_consumer_get_no_second_one(monkeypatch, concurrency, groups, traits, is_trigger):
+    provider = prices(monkeypatch, 200, groups=groups)
+    monkeypatch.setattr(ReadAheadReceiver, "_source_traits", lambda *_: traits)
+    Application(provider, "prefetch", concurrency, is_trigger=is_trigger)
+    provider.run_until(lambda: len(provider.consumed) >= 20)
+    opened = provider.opened
+    provider.run_until(lambda: len(provider.consumed) >= 80)
+    assert (len(provider.consumers), provider.opened) == (1, opened)
+
+
+@each_concurrency
+def test_refused_second_connection_is_requested_once(monkeypatch, concurrency):
+    application, attempts = Application(prices(monkeypatch, 300), "prefetch", concurrency), []
+    monkeypatch.setattr(application.receiver, "_open_prefetching_slot", lambda _, size: attempts.append(size))
+    application.run(3, 1000)
+    assert (len(attempts), sorted(application.ran)) == (1, list(range(300)))
+
+
+def test_profile_can_keep_the_order_before_a_prefetching_consumer_closes(monkeypatch):
+    provider, were_open = prices(monkeypatch, 1000), []
+    application = Application(provider, "prefetch", 1)
+    application.context.profile.prepare_ordered_close = lambda _, consumer, *__: were_open.append(consumer in provider.consumers)
+    application.run(1, 100)
+    application.run(2, 0)
+    assert were_open == [True]
+
+
+@each_concurrency
+def test_batches_without_prefetch_stay_within_the_brokers_largest_transaction(monkeypatch, concurrency):
+    monkeypatch.setattr(Profile, "max_transaction_size", 20)
+    provider, sizes = prices(monkeypatch, 400), []
+    provider.may_fail = lambda _: sizes.extend(len(session.held) for session in provider.sessions)
+    Application(provider, "no prefetch", concurrency, window=400).run(1, 1000)
+    assert 1 < max(sizes) <= 20
+
+
+def test_distant_broker_gets_overlapping_commits_instead_of_short_batches(monkeypatch):
+    provider = prices(monkeypatch, 200)
+    provider.may_fail = lambda _: provider.sleep(0.005)
+    Application(provider, "no prefetch", 1, window=30).run(2, 1000)
+    assert len(provider.sessions) > 1
+
+
+@each_concurrency
+def test_batch_with_a_failed_receive_is_not_committed(monkeypatch, concurrency):
+    provider = prices(monkeypatch, 200)
+
+    def fail_within_batch(operation):
+        if operation == "receive" and any(len(session.held) > 1 for session in provider.sessions):
+            del provider.may_fail
+            raise JmsClientError("the receive failed")
+
+    provider.may_fail = fail_within_batch
+    application = Application(provider, "no prefetch", concurrency)
+    application.run(3, 1000)
+    assert (max(provider.counts.values()), sorted(application.ran)) == (2, list(range(200)))
