@@ -62,7 +62,7 @@ class RemoteReceiver(Receiver):
         """Open the receiver on the server. Raises the server's error if that fails."""
         # The broker cannot take back a pre-settled or browsed message.
         self._may_refuse = not spec.pre_settled and spec.kind != "browse"
-        spec = replace(spec, consumers=None)  # the plan holds a function, and this broker needs only one consumer
+        spec = replace(spec, consumers=None, buffer=None)  # neither can leave this process, and this broker needs neither
         self._connection.push_handlers[self.number] = self._on_push
         try:
             opened = self._connection.call("open_receiver", deadline, session=session, receiver=self.number, spec=spec)
