@@ -85,8 +85,8 @@ class AmqpSession(TransportSession):
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> AmqpReceiver:
         self.check_open()
-        if (spec.selector or "").strip() and self._context.peer.product == "RabbitMQ" and not self._context.capabilities.selectors:
-            raise UnsupportedFeatureError(f"{display_name(spec.destination)}: RabbitMQ ignores selectors; filter in the handler")
+        if spec.selector and self._context.capabilities.ignores_selectors and not self._context.capabilities.selectors:
+            raise UnsupportedFeatureError(f"{display_name(spec.destination)}: this broker ignores selectors")
         if spec.no_local and not self._product.no_local:
             raise UnsupportedFeatureError(f"no_local: {self._context.peer.product} cannot filter out a connection's own messages")
         outcome = default_outcome(spec.default_outcome) if spec.pre_settled else ACCEPTED

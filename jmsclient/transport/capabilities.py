@@ -54,6 +54,8 @@ class Capabilities:
     """The number of messages after which the broker, by default, ends a browse without an error. None means no limit."""
     selectors: bool = False
     """The broker applies JMS selectors."""
+    ignores_selectors: bool = False
+    """Unless `selectors` is set, the broker is known to accept a selector without applying it."""
     delayed_delivery: bool = False
     """The broker applies `delivery_delay`."""
     administration: bool = False

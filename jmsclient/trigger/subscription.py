@@ -28,6 +28,10 @@ def subscriptions_of(declaration: Declaration, capabilities: Capabilities) -> di
 def receiver_spec(declaration: Declaration, capabilities: Capabilities) -> ReceiverSpec:
     """Return the source from which a lane receives. Raises UnsupportedFeatureError if the broker cannot provide it."""
     destination, selector = declaration.destination, declaration.selector
+    if selector and capabilities.ignores_selectors and not capabilities.selectors and destination not in declaration.subscriptions:
+        text = f"trigger {display_name(declaration.name)!r} gets every message, because this broker ignores selectors"
+        emit("trigger", "selector_ignored", text, level=logging.WARNING, trigger=declaration.name)
+        selector = None
     if not isinstance(destination, Topic):
         return ReceiverSpec(destination=destination, selector=selector)
     if declaration.subscription is None:

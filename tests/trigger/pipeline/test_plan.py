@@ -50,3 +50,18 @@ def test_window_fits_the_receivers_limit() -> None:
     assert plans(limited, concurrency=8)[0].declaration.window == 8
     with pytest.raises(ConfigurationError, match="needs 9 unacknowledged messages"):
         plans(limited, concurrency=9)
+
+
+@pytest.mark.parametrize(("selectors", "ignores", "is_passed"), [(False, True, False), (True, True, True), (False, False, True)])
+def test_trigger_warns_of_a_selector_that_the_broker_would_ignore(caplog, selectors, ignores, is_passed):
+    trigger = Declaration(name="book", destination=Queue("orders"), function=lambda body: None, selector="urgent")
+    spec = receiver_spec(trigger, replace(JMS, selectors=selectors, ignores_selectors=ignores))
+    assert (spec.selector == "urgent", "ignores selectors" not in caplog.text) == (is_passed, is_passed)
+
+
+@pytest.mark.parametrize(("flag", "concurrency"), [("no", 4), ("yes", 1)])
+def test_keyed_trigger_that_reads_ahead_receives_its_groups_in_order(flag, concurrency):
+    source, capabilities = Queue("orders", read_ahead_allowed=flag), replace(JMS, order_property="JMSXGroupID")
+    lane = Declaration(name="book", destination=source, function=lambda body: None, concurrency=4, order_by="JMSXGroupID")
+    plan = plan_lane(lane, 0, capabilities, receiver_spec(lane, capabilities), None, DefaultReadAhead.UNKNOWN)
+    assert plan.sessions.concurrency == concurrency
