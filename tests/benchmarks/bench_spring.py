@@ -52,8 +52,10 @@ SETTINGS = {
     "outbox": {"outbox": True},
     "AMQP outbox": {"outbox": True},
     "64": {"concurrency": 64},
-    "read ahead": {"non_persistent": "read_ahead"},
 }
+READ_AHEAD_CASES = {"": 1.5, ", 1 in 50 persistent": 1.2, ", consumerWindowSize=0": 0.9, ", Redis 1 ms away": None, ", AMQP": None}
+"""The gain to reach, by the end of the kind's name."""
+SETTINGS |= {f"read ahead{case}": {"non_persistent": "read_ahead"} for case in READ_AHEAD_CASES}
 _resources = ExitStack()
 atexit.register(_resources.close)
 
@@ -120,14 +122,16 @@ def url_of(contender: str, kind: str, port: int) -> str:
         return f"openwire://bench:bench@{address}?set.alwaysSyncSend=true&classpath={quote(classic().classpath)}"
     if contender.startswith("spring"):
         return f"tcp://{address}" + ("?consumerWindowSize=0" if contender == "spring" else "")
-    return f"amqp://{address}" if kind.startswith("AMQP") else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}"
+    window = "&set.consumerWindowSize=0" if "consumerWindowSize=0" in kind else ""
+    return f"amqp://{address}" if "AMQP" in kind else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}{window}"
 
 
 def start_worker(
     stack: ExitStack, contender: str, kind: str, port: int, queue: str, handler: str, tally: Path, log
 ) -> subprocess.Popen:
+    redis = delayed_port(1, redis_port()) if "Redis 1 ms" in kind else redis_port()
     try:
-        arguments = [str(value) for value in (url_of(contender, kind, port), redis_port(), queue, handler, CONCURRENCY, tally)]
+        arguments = [str(value) for value in (url_of(contender, kind, port), redis, queue, handler, CONCURRENCY, tally)]
         if contender.startswith("spring"):
             classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker-6.2.5")
             command = ["java", f"-DdupsOk={'DUPS_OK' in contender}", "-cp", classpath, "SpringWorker", *arguments]
@@ -162,6 +166,17 @@ def orders(kind: str, size: Size) -> list[jmsclient.Message]:
     return messages
 
 
+def fill(session: jmsclient.Session, queue: str, kind: str, messages: list[jmsclient.Message]) -> None:
+    producer = session.create_producer(queue, persistent="read ahead" not in kind)
+    if "1 in 50" not in kind:
+        producer.send_many(messages)
+        return
+    persistent = session.create_producer(queue)
+    for start in range(0, len(messages), 50):
+        persistent.send(messages[start])
+        producer.send_many(messages[start + 1 : start + 50])
+
+
 def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
     """Measure one new worker after a warm-up, and stop before its queue runs empty."""
     server = classic() if kind == "Classic" else broker()
@@ -174,7 +189,7 @@ def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size)
         connection = stack.enter_context(jmsclient.connect(server.url))
         for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
             stack.callback(consume if kind == "Classic" else discard, connection, name)
-        connection.create_session().create_producer(queue, persistent="read ahead" not in kind).send_many(texts)
+        fill(connection.create_session(), queue, kind, texts)
         tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
         tally.write_bytes(bytes(count))
         worker = start_worker(stack, contender, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
@@ -226,14 +241,15 @@ RATIOS += (
 )
 RATIOS += tuple(
     Ratio(
-        name=f"Artemis 5 ms away, Java client: read ahead with a Redis history, to {peer}",
-        ours=partial(rate, "read ahead", "read ahead", 5, "nothing"),
-        theirs=partial(rate, contender, kind, 5, "nothing"),
+        name=f"Artemis 5 ms away{'' if 'AMQP' in case else ', Java client'}: read ahead with a Redis history{case}, to {peer}",
+        ours=partial(rate, "read ahead", f"read ahead{case}", 5, "nothing"),
+        theirs=partial(rate, contender, f"no read ahead{case}", 5, "nothing"),
+        target=target,
         pairs=3,
     )
-    for peer, contender, kind in (
-        ("no read ahead", "plain", "no read ahead"),
-        ("Spring JMS with prefetch and DUPS_OK_ACKNOWLEDGE", "spring with prefetch and DUPS_OK", "read ahead"),
+    for case, target, peer, contender in (
+        *((case, target, "no read ahead", "plain") for case, target in READ_AHEAD_CASES.items()),
+        ("", None, "Spring JMS with prefetch and DUPS_OK_ACKNOWLEDGE", "spring with prefetch and DUPS_OK"),
     )
 )
 
@@ -257,7 +273,7 @@ def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency:
             await asyncio.sleep(0.005)
         finish(order, delivery)
 
-    source = f"{queue}?readAheadAllowed=YES" if kind == "read ahead" else queue
+    source = f"{queue}?readAheadAllowed=YES" if kind.startswith("read ahead") else queue
     worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(book_async if kind == "async" else book)
     worker.run()
 

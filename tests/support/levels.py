@@ -29,6 +29,7 @@ VARIANTS = {
 """Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
 
 ON_EVERY_VARIANT = (
+    "acceptance/test_scenes.py::*[core-read_ahead_loses_*",
     "acceptance/test_scenes.py::*-serial_trigger_stops_under_deliver_current_with_a_mixed_buffer]",
     "acceptance/test_scenes.py::*[cluster-full_queue_only_slows_a_worker*",
     "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
@@ -38,7 +39,7 @@ ON_EVERY_VARIANT = (
         for scene in ("trickle", "suspended", "expired", "refused_send", "duplicates", "full_queue_only_slows_a_worker", "kill_")
     ),
 )
-"""Patterns of tests that run on every variant, as the brokers' conformance classes do. `*` is the only wildcard."""
+"""Patterns of tests that run on every variant. `*` is the only wildcard."""
 
 LONG_RUNS = (
     # Clusters
@@ -74,6 +75,7 @@ LONG_RUNS = (
     *(f"acceptance/test_scenes.py::*[openwire-{scene}*" for scene in ("expired_message_behind", "kill_in")),
     *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
     *(f"acceptance/test_scenes.py::*-full_queue_{scene}*" for scene in ("ends_a_send", "gets_each", "only_slows_a_producer")),
+    "acceptance/test_scenes.py::*-read_ahead_*",
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",
     "cli/test_dead_letters_on_brokers.py::*[artemis]",
