@@ -47,6 +47,18 @@ def close_of_a_session_counts_what_was_seen_and_nothing_else(context: CheckConte
     assert_only_seen_is_counted(context)
 
 
+@check("IF-9")
+def closing_leaves_other_receivers_alone(context: CheckContext) -> None:
+    receiver, _ = send_and_receive(context, "held")
+    other = context.open_session()
+    context.open_receiver(session=other)[0].close(context.deadline)
+    other.close(context.deadline)
+    assert context.consume_remaining().bodies == [], "a close requeued another session's message"
+    context.send("next")
+    receiver.request(1)
+    context.wait_for_arrivals(context.sinks[0], 2)
+
+
 @check("IF-5")
 def nothing_is_delivered_after_close(context: CheckContext) -> None:
     receiver, sink = context.open_receiver()
@@ -108,8 +120,9 @@ def closing_twice_is_silent(context: CheckContext) -> None:
 
 @check("IF-9")
 def close_of_a_transport_closes_its_sessions(context: CheckContext) -> None:
-    receiver, arrivals = send_and_receive(context, "seen", "unseen")
+    receiver, arrivals = send_and_receive(context, "seen", "unseen", "accepted")
     context.hand_over(arrivals[:1])
+    receiver.settle(arrivals[2:], ACCEPT)
     context.transport.close(context.deadline)
     assert_only_seen_is_counted(context)
     receiver.settle(arrivals, ACCEPT)
@@ -151,8 +164,10 @@ def sends_that_begin_before_others_end_keep_their_order(context: CheckContext) -
 @check("IF-10")
 def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -> None:
     """Check that a lost connection is reported to the listener once, and that its unsettled messages are requeued."""
-    receiver, arrivals = send_and_receive(context, "seen", "unseen")
+    receiver, arrivals = send_and_receive(context, "seen", "unseen", "flushed")
     context.hand_over(arrivals[:1])
+    receiver.settle(arrivals[2:], ACCEPT)
+    context.session.flush(context.deadline)
     context.lose_link()
     remaining = context.consume_remaining()
     counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
@@ -164,6 +179,11 @@ def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -
     receiver.close(context.deadline)
     context.transport.close(context.deadline)
     assert len(context.listener.losses) == 1
+
+
+@check("IF-10")
+def an_idle_connection_reports_its_loss(context: CheckContext) -> None:
+    context.lose_link()
 
 
 @check("IF-10")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 
 import pytest
 
@@ -177,7 +178,7 @@ def drain_delivers_what_is_on_its_way_and_leaves_no_demand(context: CheckContext
     receiver.drain(context.deadline)
     seen = list(sink.bodies)
     if context.capabilities.drain == "yes":
-        assert seen == ["1", "2", "3"]
+        assert seen == ["1", "2", "3"], "drain must deliver the messages that wait at the broker before it returns"
     context.send("4", "5")
     assert context.consume_remaining().bodies == [*(body for body in ("1", "2", "3") if body not in seen), "4", "5"]
     assert sink.bodies == seen
@@ -246,8 +247,9 @@ def what_waits_respects_its_deadline(context: CheckContext) -> None:
     try:
         assert delivery_started.wait(context.harness.wait_timeout), "the message never arrived"
         if context.capabilities.drain != "no":
-            with pytest.raises(RequestTimeoutError):
+            with suppress(RequestTimeoutError):
                 receiver.drain(context.clock.deadline(0.05))
+                pytest.fail("while Sink.delivered is running, drain must wait, and raise RequestTimeoutError at its deadline")
     finally:
         resume_delivery.set()
         requester.join(context.harness.wait_timeout)

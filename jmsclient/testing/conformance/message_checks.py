@@ -106,6 +106,14 @@ def a_send_reaches_only_its_own_queue(context: CheckContext) -> None:
     assert context.consume_remaining().bodies == ["here"]
 
 
+@check("IF-30")
+def a_copy_with_the_same_id_is_stored_too(context: CheckContext) -> None:
+    content = context.content("a")
+    context.send(copy(content))
+    context.send(content)
+    assert context.consume_remaining().bodies == ["a", "a"]
+
+
 @check("JMS-3.4.10")
 def higher_priorities_arrive_first(context: CheckContext) -> None:
     require(context.capabilities.priorities, "priorities")

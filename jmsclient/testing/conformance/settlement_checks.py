@@ -56,6 +56,9 @@ def retry_raises_the_count(context: CheckContext) -> None:
         context.session.flush(context.deadline)
         receiver, arrivals = context.receive(1)
         assert arrivals[0].delivery_count in allowed_counts(context, failures)
+    receiver.settle(arrivals, RELEASE)
+    context.session.flush(context.deadline)
+    assert context.receive(1)[1][0].delivery_count >= min(allowed_counts(context, 2)), "a release erased earlier failures"
 
 
 @check("RA-14")

@@ -38,9 +38,9 @@ def accept_and_close(context: CheckContext, receiver: Receiver, sink: RecordingS
 
 @check("JM-4.2.3")
 def each_receiver_of_a_topic_gets_what_is_sent_while_it_is_open(context: CheckContext) -> None:
-    require(context.capabilities.topics, "topics")
-    topic = context.harness.topic()
-    first, first_sink = subscribe(context, topic)
+    topic = context.harness.topic() if context.capabilities.topics else Topic(context.queue.name)
+    with optional_feature(InvalidDestinationError, declared=context.capabilities.topics):
+        first, first_sink = subscribe(context, topic)
     context.send("a", queue=topic)
     context.wait_for_arrivals(first_sink, 1)
     second, second_sink = subscribe(context, topic)

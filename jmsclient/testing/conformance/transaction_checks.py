@@ -185,7 +185,10 @@ def declared_inquiries_are_answered(context: CheckContext) -> None:
     capabilities, transport = context.capabilities, context.transport
     has_depth = capabilities.administration or capabilities.depth_inquiry
     require(has_depth or capabilities.read_ahead_inquiry, "administration, depth_inquiry or read_ahead_inquiry")
+    other = context.harness.queue()
     context.send("a", "b")
+    if other != context.queue:
+        context.send("elsewhere", queue=other)
     if capabilities.read_ahead_inquiry:
         assert transport.queue_read_ahead(context.queue, context.deadline) is not None
     if has_depth:

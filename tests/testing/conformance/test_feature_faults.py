@@ -110,6 +110,41 @@ def share_one_queue(patch, context):
     opens("queue", destination=context.queue)(patch, context)
 
 
+def count_all_queues(patch, context):
+    in_session("open_sender", lambda call, _, deadline: call(context.queue, deadline))(patch, context)
+
+
+def close_first_session_too(patch, context):
+    close = context.session.close
+    in_session("close", lambda call, deadline: (call(deadline), close(deadline)))(patch, context)
+
+
+def drop_repeated_ids(patch, context):
+    receipts = {}
+
+    def send(original, messages, **options):
+        if messages[0].message_id not in receipts:
+            receipts[messages[0].message_id] = original(messages, **options)
+        return receipts[messages[0].message_id]
+
+    wrap(patch, type(context.session.open_sender(context.queue, None)), "send", send)
+
+
+def drop_settlements(patch, context):
+    patch.setattr(type(context.open_receiver()[0]), "settle", lambda *_: None)
+
+
+def reset_count_at_release(patch, context):
+    counts = iter([1, 2, 3, 1])
+    arrives("delivery_count", lambda _: next(counts))(patch, context)
+
+
+def serve_undeclared_topic_as_queue(patch, context):
+    declares(topics=False)(patch, context)
+    share_one_queue(patch, context)
+    opens("topic", kind="queue")(patch, context)
+
+
 HEADERS = ("destination", "priority", "correlation_id", "reply_to", "type", "timestamp", "expiration", "persistent", "message_id")
 FAULTS = {
     "every_field": [
@@ -145,7 +180,14 @@ FAULTS = {
     "a_shared_durable": [opens("shared_durable", keep_existing=False)],
     "read_ahead_leaves": [opens("queue", pre_settled=True)],
     "a_group_goes": [declares(order_property="group")],
-    "declared_inquiries": [declares(read_ahead_inquiry=True), report_no_depth],
+    "declared_inquiries": [declares(read_ahead_inquiry=True), report_no_depth, count_all_queues],
+    "closing_leaves": [close_first_session_too],
+    "a_copy_with": [drop_repeated_ids],
+    "close_of_a_transport": [drop_settlements],
+    "a_lost_link_is_told": [drop_settlements],
+    "an_idle_connection": [lambda patch, context: patch.setattr(type(context.listener), "lost", lambda *_: None)],
+    "retry_raises": [reset_count_at_release],
+    "each_receiver_of_a_topic": [serve_undeclared_topic_as_queue],
     "a_rollback_applies": [in_session("rollback", lambda call, **_: call(redelivery_delay=3600, deadline=None))],
     "a_lost_link_rolls": [in_session("commit", lambda *_: None)],
 }
