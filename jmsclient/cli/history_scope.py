@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cached_property
+from itertools import chain
 
 from jmsclient.cli.output import echo
 from jmsclient.destination import display_name
@@ -36,13 +37,20 @@ class HistoryScope:
 
         If `message_id` has an entry under the given name, that name is returned without listing all triggers.
         """
-        if trigger == default_trigger_name(trigger):
+        default = default_trigger_name(trigger)
+        if trigger == default or (message_id and self._has_entry(trigger, message_id)):
             return trigger
-        if message_id and any(
-            self._history.lookup_many(trigger, [(stored_id_from_listing(message_id), source) for source in SOURCES])
-        ):
-            return trigger
-        return match_trigger(trigger, self.triggers)
+        if self._namespaces:
+            return match_trigger(trigger, self.triggers)
+        # The store is empty, or it cannot list its triggers.
+        return match_trigger(trigger, [name for name in (trigger, default) if self._has_entry(name, message_id)])
+
+    def _has_entry(self, trigger: str, message_id: str | None) -> bool:
+        """Return whether the trigger has an entry for this id or, without an id, any unfinished message."""
+        history = self._history
+        if message_id:
+            return any(history.lookup_many(trigger, [(stored_id_from_listing(message_id), source) for source in SOURCES]))
+        return any(chain(history.scan_parked(trigger), history.scan_parked(trigger, decided=True), history.scan_pending(trigger)))
 
     def looks_mistyped(self, trigger: str) -> bool:
         """Return whether the history has entries, but none for this trigger in the selected namespace."""
@@ -50,6 +58,8 @@ class HistoryScope:
 
     def hints(self, trigger: str | None = None) -> list[str]:
         """Return hints that explain an empty search result: the user may have chosen the wrong history, namespace or trigger."""
+        if type(self._history).namespaces is DocumentHistory.namespaces:
+            return ["this history cannot list its triggers: check that the history, namespace and trigger are the worker's"]
         if not self._namespaces:
             return ["this history has no entries in any namespace: check that --history is the worker's"]
         hints = []

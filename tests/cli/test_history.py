@@ -48,6 +48,24 @@ def test_show_reports_unknown_id_as_new_and_fails(history: str, capsys: pytest.C
     assert capsys.readouterr().out == "no record of 19\\x1b in trigger orders: it is New\n"
 
 
+def test_short_trigger_name_works_on_a_store_that_cannot_list_its_triggers(history, capsys, monkeypatch):
+    with open_history(history, namespace="shop") as store:
+        monkeypatch.setattr(type(store), "namespaces", DocumentHistory.namespaces)
+        store.claim("queue:///bills", "1", token="a")
+        store.complete("queue:///bills", "1", token="a")
+        for trigger in ("queue:///bills", "queue:///orders"):
+            store.park(trigger, "parked-2", token="b", envelope=b"x", reason="abandoned")
+
+    def output(command):
+        main([*command.split(), "--history", history, "--namespace", "shop"])
+        return "".join(capsys.readouterr())
+
+    assert "completed" in output("history show 1 --trigger bills")
+    assert "cannot list its triggers" in output("history show 3 --trigger bills")
+    assert "parked-2" in output("in-doubt list --trigger bills")
+    assert "parked-2" not in output("in-doubt list --trigger orders")  # a trigger has exactly this name
+
+
 def test_stats_count_by_state_and_purge_reports_removed_entries(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     time.sleep(0.05)
     common = ["--history", history, "--namespace", "shop"]
