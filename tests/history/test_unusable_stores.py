@@ -32,9 +32,10 @@ def test_redis_client_that_decodes_responses_is_refused(create):
         RedisHistory(client)
 
 
-def test_asyncio_redis_client_is_refused():
+@pytest.mark.parametrize("create", [fakeredis.FakeAsyncRedis, lambda: redis.asyncio.RedisCluster("127.0.0.1")])
+def test_asyncio_redis_client_is_refused(create):
     with pytest.raises(ConfigurationError, match=r"asyncio client; give it a redis\.Redis"):
-        RedisHistory(fakeredis.FakeAsyncRedis())
+        RedisHistory(create())
 
 
 def errors_without(package, source):

@@ -58,6 +58,25 @@ def test_failure_reaches_the_error_destination_of_the_transport(url, monkeypatch
             assert connection.create_session().create_consumer("DLQ").receive(TIMEOUT).body == "bad"
 
 
+def test_embedded_url_does_not_reconnect():
+    assert registry.parse_failover_urls("embedded:").policy is None
+
+
+def test_backend_that_replaces_a_built_in_one_decides_about_reconnecting(monkeypatch):
+    monkeypatch.setattr(PluggedBackend, "reconnect_by_default", False)
+    registry.register("amqp", PluggedBackend())
+    assert registry.parse_failover_urls("amqp://host").policy is None
+
+
+def test_error_destination_of_the_queue_takes_precedence():
+    url = f"embedded:{uuid4().hex}"
+    with connect(url) as connection:
+        connection.administration.create_queue("orders", error_destination="failed")
+        connection.send("orders", "bad")
+        with failing_worker(url):
+            assert connection.create_session().create_consumer("failed").receive(TIMEOUT).body == "bad"
+
+
 @pytest.mark.parametrize("query", ["", "?reconnect=yes"])
 def test_embedded_queue_without_error_destination_discards_a_failure(query):
     url = f"embedded:{uuid4().hex}{query}"

@@ -81,6 +81,21 @@ def test_only_a_message_that_a_receiver_would_lose_is_reported(jms, events, uuid
     assert len(warned(events)) == warnings
 
 
+@pytest.mark.parametrize("header", ["correlation_id", "type"])
+def test_headers_are_compared_between_session_and_delivery(jms, events, header):
+    worker = Worker()
+
+    @worker.trigger("orders", transacted=True)
+    def split(session: Session, delivery: Delivery):
+        session.create_producer("lines").send(LINES[0])
+        delivery.send("lines", Message("tea", properties={"uuid": "17"}, **{header: "other"}))
+
+    jms.run(worker)
+    jms.send("orders", "17")
+    jms.settled()
+    assert len(warned(events)) == 1
+
+
 def test_sends_of_separate_calls_are_not_compared(jms, events):
     worker = Worker()
 
