@@ -50,7 +50,6 @@ class Link(AmqpEndpoint):
         offered: Symbols = (),
         desired: Symbols = (),
         properties: Value = None,
-        max_message: int = 0,
     ) -> None:
         """Send an attach frame, to open the link or to respond to the peer.
 
@@ -67,18 +66,12 @@ class Link(AmqpEndpoint):
                     source=source,
                     target=target,
                     initial_delivery_count=None if self.is_receiver else self.count & MASK,
-                    max_message_size=max_message,
                     offered_capabilities=offered,
                     desired_capabilities=desired,
                     properties=properties,
                 )
             )
             self._on_either_attach()
-
-    def refuse(self, condition: Condition) -> None:
-        """Refuse the peer's attach: respond with null termini, then close the link (AMQP 1.0 section 2.6.3)."""
-        self.attach(None, None)
-        self.close(condition)
 
     def close(self, condition: Condition | None = None) -> None:
         """Send a closing detach, which makes the peer delete the link's terminus."""

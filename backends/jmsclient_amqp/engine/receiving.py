@@ -162,11 +162,6 @@ class ReceivingLink(Link):
         return oversized
 
     @property
-    def partial(self) -> bool:
-        """Whether a message is partly received."""
-        return bool(self._parts)
-
-    @property
     def progress(self) -> tuple[int, int]:
         """The delivery-count and the bytes received of the current message. The pair changes whenever data arrives."""
         return self.count, self._size

@@ -56,7 +56,7 @@ class Client:
             for number in range(item.first, item.first + item.deliveries)
         ]
         session = self.sender.session
-        counters = [(item.count, item.credit, item.partial, item.remote_closed) for item in self.receivers]
+        counters = [(item.count, item.credit, bool(item._parts), item.remote_closed) for item in self.receivers]
         return messages, [item.aborted for item in taken], outcomes, counters, session.next_incoming, session.next_number
 
 

@@ -36,7 +36,8 @@ def test_refused_link_gets_null_terminus_and_detach_with_error() -> None:
     other = pair.server_endpoint(EventType.OPENED)
     assert isinstance(other.remote.target, Coordinator)
     condition = Condition("amqp:not-implemented", "no transactions here")
-    other.refuse(condition)
+    other.attach(None, None)
+    other.close(condition)
     assert [event.type for event in pair.run()] == [EventType.OPENED, EventType.CLOSED]
     assert link.refused
     assert link.remote_closed
