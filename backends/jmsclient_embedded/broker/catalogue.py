@@ -164,9 +164,7 @@ class Catalogue:
         """Create or change a quota, and admit the blocked sends that now fit."""
         quota = self.quotas.get(name)
         if quota is None:
-            quota = self.quotas[name] = Quota(
-                name, bytes_maximum=-1, messages_maximum=-1, on_capacity=self._admission.on_quota_freed
-            )
+            quota = self.quotas[name] = Quota(name, on_capacity=self._admission.on_quota_freed)
         quota.bytes_maximum, quota.messages_maximum = quota_definition.bytes_maximum, quota_definition.messages_maximum
         quota.policy = "preemptive" if quota_definition.policy == "preemptive" else "fifo"
         quota.notify_capacity()
@@ -182,7 +180,7 @@ class Catalogue:
             return None
         own_quota = None if route is None else route.quota
         if own_quota is None or own_quota.name is not None:
-            own_quota = Quota(None, bytes_maximum=-1, messages_maximum=-1, on_capacity=self._admission.on_quota_freed)
+            own_quota = Quota(None, on_capacity=self._admission.on_quota_freed)
         own_quota.bytes_maximum, own_quota.messages_maximum = settings.bytes_maximum, settings.messages_maximum
         return own_quota
 

@@ -32,19 +32,11 @@ class Quota:
     A maximum of -1 means no limit, and 0 means that nothing fits. `on_capacity` is called when a blocked send may fit.
     """
 
-    def __init__(
-        self,
-        name: str | None,
-        *,
-        bytes_maximum: int,
-        messages_maximum: int,
-        on_capacity: Callable[[Quota], None],
-        policy: QuotaPolicy = "fifo",
-    ) -> None:
+    def __init__(self, name: str | None, *, on_capacity: Callable[[Quota], None]) -> None:
         self.name = name
-        self.bytes_maximum = bytes_maximum
-        self.messages_maximum = messages_maximum
-        self.policy = policy
+        self.bytes_maximum = -1
+        self.messages_maximum = -1
+        self.policy: QuotaPolicy = "fifo"
         self.members: list[MessageQueue] = []
         self.waiting: deque[Waiter] = deque()
         self._serving = False
