@@ -146,9 +146,4 @@ def _display_value(name: str, value: object) -> object:
         return os.fspath(value) if isinstance(value, os.PathLike) else value
     if name not in ("url", "history"):
         return HIDDEN
-    return masked_url(value) if isinstance(value, str) else f"{type(value).__name__}(…)"
-
-
-def masked_url(url: str) -> str:
-    """Return a connection string with everything that may be a secret hidden."""
-    return redact(url)
+    return redact(value) if isinstance(value, str) else f"{type(value).__name__}(…)"

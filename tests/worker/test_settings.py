@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from jmsclient import ConfigurationError, Worker, connect
-from jmsclient.cli.config import masked_url
 from jmsclient.cli.main import main
 from jmsclient.cli.setting_options import flags_source
 from jmsclient.testing import Jms
+from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.worker import config_of
 from tests.support.docs import ROOT, blocks
@@ -172,7 +172,7 @@ def test_other_users_file_in_a_public_folder_is_refused(monkeypatch: pytest.Monk
     ],
 )
 def test_masked_url_hides_every_password(url: str, shown: str) -> None:
-    assert masked_url(url) == shown
+    assert redact(url) == shown
 
 
 @pytest.mark.rule("OP-4")
