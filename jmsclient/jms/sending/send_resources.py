@@ -6,15 +6,35 @@ import math
 import threading
 from collections.abc import Callable
 
+from cachetools import TTLCache
+
 from jmsclient.clock import Clock
 from jmsclient.concurrency.thread_pool import ThreadPool
-from jmsclient.jms.sending.refusals import RecentRefusals
+from jmsclient.destination import Destination
 from jmsclient.jms.sending.shared_sessions import SharedSessions
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.pool import ConnectionPool
 
 THREAD_IDLE_TIMEOUT = 2.0
 JOIN_TIMEOUT = 0.5
+MAX_DESTINATIONS = 10_000
+MEMORY_SECONDS = 600.0
+
+
+class RecentRefusals:
+    """The set of destinations that refused a message within `MEMORY_SECONDS`, and may do so again (TR-78). Thread-safe."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._lock = threading.Lock()
+        self._addresses: TTLCache[str, None] = TTLCache(MAX_DESTINATIONS, MEMORY_SECONDS, clock.monotonic)
+
+    def add(self, destination: Destination) -> None:
+        with self._lock:
+            self._addresses[destination.address] = None
+
+    def __contains__(self, destination: Destination) -> bool:
+        with self._lock:
+            return destination.address in self._addresses
 
 
 class SendResources:
