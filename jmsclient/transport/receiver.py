@@ -166,6 +166,8 @@ class ConsumerPlan:
     """The most consumers over which to spread message groups."""
     groups: Literal["ignored", "possible", "expected"] = "ignored"
     """Whether message groups stay with their consumers: never, from the first grouped message, or from the start."""
+    ordered: bool = True
+    """Whether the messages of a group have to arrive in order."""
     may_share: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
     """Returns whether running messages may share one acknowledgement, if they all have to come from one consumer."""
 

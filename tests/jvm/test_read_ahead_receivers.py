@@ -1,6 +1,7 @@
 """The read-ahead receivers behind a real buffer, without Java."""
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +14,7 @@ from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
-from tests.support.fake_jms import INDIVIDUAL, FakeContext, FakeProvider, FakePump
+from tests.support.fake_jms import INDIVIDUAL, FakeContext, FakeDecoder, FakeProvider, FakePump
 from tests.support.random_cases import tries
 
 CLIENTS = ["no prefetch", "overfetch", "prefetch", "prefetch with individual acknowledgements"]
@@ -21,7 +22,7 @@ each_concurrency = pytest.mark.parametrize("concurrency", [1, 4])
 
 
 class Application:
-    def __init__(self, provider, client, concurrency, window=100, max_sessions=100, is_trigger=True):
+    def __init__(self, provider, client, concurrency, window=100, max_sessions=100, ordered=True, is_trigger=True):
         self.provider, self.ran, self.peak_sessions = provider, [], 0
         self.context = context = FakeContext(provider, max_sessions)
         context.profile.overfetches_after_timeout = client in ("overfetch", CLIENTS[3])
@@ -32,7 +33,11 @@ class Application:
         self.intake = intake = Intake(
             window=window, refill=100, take_on_arrival=True, clock=context.clock, on_arrival=lambda: None, on_batch=self._check
         )
-        plan = ConsumerPlan(handlers=concurrency, groups="possible" if concurrency == 1 else "ignored") if is_trigger else None
+        plan = (
+            ConsumerPlan(handlers=concurrency, ordered=ordered, groups="possible" if concurrency == 1 else "ignored")
+            if is_trigger
+            else None
+        )
         spec = ReceiverSpec(
             destination=Queue("prices"), read_ahead=True, concurrency=concurrency, consumers=plan, buffer=intake.buffer
         )
@@ -273,3 +278,38 @@ def test_batch_with_a_failed_receive_is_not_committed(monkeypatch, concurrency):
     application = Application(provider, "no prefetch", concurrency)
     application.run(3, 1000)
     assert (max(provider.counts.values()), sorted(application.ran)) == (2, list(range(200)))
+
+
+@pytest.mark.parametrize(("ordered", "has_one_consumer"), [(True, True), (False, False)])
+def test_concurrent_trigger_has_one_consumer_only_while_it_must_order_groups(monkeypatch, ordered, has_one_consumer):
+    provider = prices(monkeypatch, 2000, groups=2000)
+    application = Application(provider, "no prefetch", 4, ordered=ordered)
+    application.run(1, 100)
+    assert (len(provider.consumers) == 1) == has_one_consumer
+    provider.groups = 0
+    application.run(1, 1000)
+    assert len(provider.consumers) > 1
+
+
+def test_persistent_message_at_the_end_of_a_prefetch_holds_up_no_other(monkeypatch):
+    provider = prices(monkeypatch, 1000)
+    provider.non_persistent.remove(700)
+    application = Application(provider, "prefetch", 4, window=300)
+    while not provider.counts[700]:
+        application.handle(50)
+        provider.step()
+    assert any(700 in session.held for session in provider.sessions if session.prefetch)
+    provider.queue.append(1000)
+    application.intake.take(300)
+    provider.run_until(lambda: application.intake.buffered)
+
+
+def test_prefetch_starts_on_a_distant_broker_although_acknowledgements_do_not_wait(monkeypatch):
+    provider, receive = prices(monkeypatch, 60), FakeDecoder.receive
+    monkeypatch.setattr(FakeDecoder, "receive", lambda *arguments: provider.sleep(0.05) or receive(*arguments))
+    application = Application(provider, "prefetch", 1)
+    slot = application.receiver._ledger.records[0].session
+    slot.is_transacted = False
+    monkeypatch.setattr(FakeDecoder, "last_message", SimpleNamespace(acknowledge=slot.session.commit), raising=False)
+    application.run(1.1, 1000)
+    assert provider.prefetches

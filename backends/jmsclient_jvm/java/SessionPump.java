@@ -135,7 +135,7 @@ public final class SessionPump {
             failed = RECEIVE_FAILED;
             if (limit > 0) {
                 boolean takes = (flags & TAKE) != 0;
-                long timeout = canWait ? pollMilliseconds : 0;
+                long timeout = canWait ? pollMilliseconds : 0, start = System.nanoTime();
                 messages = takes ? source.reader.receiveMany(source.consumer, timeout, limit, true, null)
                     : source.reader.receiveGroup(source.consumer, timeout, limit);
                 if (limit > 1 || source.reader.racedTimeout) result = TIMED_OUT;
@@ -143,7 +143,7 @@ public final class SessionPump {
                 if (takes && messages != null && !source.reader.isPersistent()) {
                     byte[] taken = messages;
                     messages = null;  // in case the commit fails
-                    long start = System.nanoTime();
+                    if (source.transactedSession != null) start = System.nanoTime();  // `acknowledge` may not wait
                     settle(source);
                     fastestCommit = Math.min(fastestCommit, (System.nanoTime() - start) / 1e9);
                     messages = taken;

@@ -26,7 +26,7 @@ from jmsclient.concurrency.backoff import next_delay
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Topic, display_name
-from jmsclient.errors import ConnectionLostError, DestinationPausedError, JmsClientError
+from jmsclient.errors import ConfigurationError, ConnectionLostError, DestinationPausedError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.message import Content
 from jmsclient.transport.contract import EXPIRE, RELEASE, Arrival, Receiver, ReceiverSpec, Sink, Verb
@@ -447,7 +447,7 @@ class PollingReceiver(Receiver):
     def _open_prefetching_slot(self, mode: int, size: PrefetchSize = FULL_PREFETCH) -> PrefetchingSlot | None:
         try:
             return PrefetchingSlot(self._context, mode, size)
-        except jpype.JException as error:
+        except (jpype.JException, ConfigurationError) as error:
             address, reason = self.spec.destination.address, self._context.translate(error)
             text = f"read ahead from {display_name(address)} is slower, because a second connection was refused: {reason}"
             emit("connection", "prefetch_unavailable", text, level=logging.WARNING, destination=address)

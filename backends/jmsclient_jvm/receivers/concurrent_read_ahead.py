@@ -39,10 +39,11 @@ class ConcurrentReadAheadReceiver(ConcurrentReceiver, ReadAheadReceiver):
         return not self._is_serial or super()._can_fetch()
 
     def _has_work(self) -> bool:
-        return super()._has_work() or (not self._is_parallel and self._has_demand())
+        return super()._has_work() or (self._has_demand() and not self._may_poll())
 
     def _may_poll(self) -> bool:
-        return self._is_parallel and not any(record.has_releases and record.ending for record in tuple(self._mixed_batches))
+        rolls_back = any(record.has_releases and record.ending for record in tuple(self._mixed_batches))
+        return self._is_parallel and not (self._tied_for or rolls_back)
 
     def _can_grow(self) -> bool:
         """Allow two sessions per handler, and more for persistent messages."""
@@ -77,6 +78,7 @@ class ConcurrentReadAheadReceiver(ConcurrentReceiver, ReadAheadReceiver):
             is_due = self._is_serial and self._has_demand()
         if is_due:
             self._attempt(partial(ReadAheadReceiver._fetch, self))
+            self._choose_mode()
             if not self._scheduler.is_idle:
                 self._open_pump.wake()  # so that the next batch does not wait for the commit of a persistent message
         super()._poll()
@@ -88,7 +90,7 @@ class ConcurrentReadAheadReceiver(ConcurrentReceiver, ReadAheadReceiver):
             self._update_policy()
             in_batches = not (policy.singles_remaining or self._gains_from_runs())
             scheduler.batch_size = self._batch_size() // len(self._ledger.records) if in_batches else 1
-        has_one_consumer = self._is_tied or self._pool.only is not None or self.ties.limit(time.monotonic()) == 1
+        has_one_consumer = self._tied_for or self._pool.only is not None or self.ties.limit(time.monotonic()) == 1
         if not (has_one_consumer or policy.size):
             if self._is_serial:
                 self._pool.put_back()

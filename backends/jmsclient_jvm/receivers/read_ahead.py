@@ -35,7 +35,7 @@ from jmsclient_jvm.receivers.base import MAX_BATCH, identity, may_have_taken_mes
 from jmsclient_jvm.receivers.consumer_rules import Occasion
 from jmsclient_jvm.receivers.ledger import HOLDING, POLLING
 from jmsclient_jvm.receivers.pooled import PooledReceiver
-from jmsclient_jvm.receivers.prefetch_policy import IDLE_TIMEOUT, PERIOD, PrefetchPolicy
+from jmsclient_jvm.receivers.prefetch_policy import LATER_RUN, PERIOD, PrefetchPolicy
 from jmsclient_jvm.receivers.settling import Record
 from jmsclient_jvm.receivers.ties import HasConsumer, SourceAccess
 from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
@@ -60,7 +60,8 @@ class ReadAheadReceiver(PooledReceiver):
         self._may_prefetch = False
         self._prefetching: Record | None = None
         """The session on the second connection. It is closed instead of becoming free."""
-        self._tied_until = -math.inf
+        self._tied_for = 0.0
+        """The number of further messages that must come from one consumer, because of message groups or an exclusive queue."""
         self._backlog = 0
         self._fastest_receive = math.inf
         self._committer = SerialExecutor(context, "committer")
@@ -84,20 +85,13 @@ class ReadAheadReceiver(PooledReceiver):
         prefetch = "with" if self._may_prefetch or self._context.prefetches else "without"
         return f"{path}, {prefetch} the Java client's prefetch. {super().read_ahead_note}".rstrip()
 
-    @property
-    def _is_tied(self) -> bool:
-        """Whether the broker ties non-persistent messages to one consumer, because they have groups or their queue is exclusive."""
-        return time.monotonic() < self._tied_until
-
     def open(self) -> None:
         super().open()
         admits_more = self.ties.access in (SourceAccess.OPEN, SourceAccess.UNKNOWN)
         self._may_prefetch = self.spec.kind == "queue" and admits_more and self._can_use_second_connection()
-        if self._gains_from_runs():
-            self._policy.break_even = SWITCH_ROUND_TRIPS * min(self.spec.concurrency, self.ties.plan.handlers)
         traits = None if self.spec.consumers else self._source_traits(self._ledger.records[0].session.session)
         if traits and traits.max_consumers == 1:
-            self._tied_until = math.inf
+            self._tied_for = math.inf
 
     def withdraw(self) -> int:
         if not self._committing:
@@ -140,7 +134,7 @@ class ReadAheadReceiver(PooledReceiver):
             self._pool.restrict_to_owner()
         self._adjust_prefetch()
         is_single = self._receives_singly()
-        if not is_single or self._is_tied:
+        if not is_single or self._tied_for:
             self._end_commit()
         self._check_commit()
         if self._total_requested <= self._total_served or (record := self._prefetching or self._pool.take()) is None:
@@ -184,18 +178,22 @@ class ReadAheadReceiver(PooledReceiver):
             raise failure
 
     def _observe(self, batch: list[Received], limit: int) -> None:
-        messages, now = [content for content, _ in batch], time.monotonic()
-        self._policy.received(messages, limit, now)
+        messages = [content for content, _ in batch]
         self._backlog = self._backlog + len(batch) if batch else 0
-        if self._context.reserves_groups and any(each.properties().get(GROUP_ID) and not each.persistent for each in messages):
-            self._tied_until = max(self._tied_until, now + 2 * IDLE_TIMEOUT)
+        keeps_groups = self._context.reserves_groups and self.ties.plan.ordered
+        has_group = keeps_groups and any(each.properties().get(GROUP_ID) is not None for each in messages)
+        self._tied_for = max(self._tied_for - len(batch), LATER_RUN if has_group else 0)
+        receivers = 1 if self._tied_for else min(self.spec.concurrency, self.ties.plan.handlers)
+        self._policy.break_even = SWITCH_ROUND_TRIPS * receivers if self._gains_from_runs() else 0
+        self._policy.received(messages, limit, time.monotonic())
 
     # -- taking non-persistent messages -------------------------------------------------------------------------------
 
     def _commit_and_deliver(self, slot: ConsumerSlot, batch: list[Received]) -> None:
         started_at = time.monotonic()
         slot.commit()
-        self._policy.round_trip = min(self._policy.round_trip, time.monotonic() - started_at)
+        seconds = time.monotonic() - started_at if slot.is_transacted else self._fastest_receive  # `acknowledge` may not wait
+        self._policy.round_trip = min(self._policy.round_trip, seconds)
         self._deliver_settled(self._without_accepted(batch))
 
     def _may_overlap(self) -> bool:
@@ -204,7 +202,7 @@ class ReadAheadReceiver(PooledReceiver):
         if self._backlog < BACKLOG or self.spec.concurrency > 1 or context.prefetches or context.sessions.is_contended:
             return False
         may_be_exclusive = ties.access is SourceAccess.UNKNOWN and ties.plan.batch == 1
-        return self._pool.limit > 1 and not (self._is_tied or ties.keeps_consumers or may_be_exclusive)
+        return self._pool.limit > 1 and not (self._tied_for or ties.keeps_consumers or may_be_exclusive)
 
     def _begin_commit(self, record: Record, batch: list[Received]) -> bool:
         """Leave the commit to another thread, and return True, if another session can receive meanwhile."""
@@ -222,7 +220,7 @@ class ReadAheadReceiver(PooledReceiver):
             if self._ledger.free and (following := self._pool.take()) is not None:
                 self._consumer_of(following.session)
         except Exception:  # noqa: BLE001  # the source admits no further consumer, or the next poll reports the error
-            self._tied_until = time.monotonic() + 2 * IDLE_TIMEOUT
+            self._tied_for = 10 * LATER_RUN
             self._pool.put_back()
         self._committing.append((record, batch))
         self._committer.post(self._end_commit)
@@ -343,7 +341,7 @@ class ReadAheadReceiver(PooledReceiver):
 
     def _update_policy(self) -> None:
         if self._gains_from_runs() and self.spec.buffer and self._prefetching not in self._mixed_batches:
-            self._policy.update(self.spec.buffer, time.monotonic(), keeps_consumer=self._is_tied and self.spec.concurrency == 1)
+            self._policy.update(self.spec.buffer, time.monotonic(), keeps_consumer=self._tied_for > 0)
 
     def _adjust_prefetch(self) -> None:
         """Start, resize or end the prefetch."""
@@ -356,7 +354,7 @@ class ReadAheadReceiver(PooledReceiver):
         slot = size and self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode, size)
         # Another process may get the groups of a consumer that closes, so let their messages finish first.
         deadline = time.monotonic() + PERIOD
-        while slot and self._is_tied and (buffer.queue or buffer.checked_out) and time.monotonic() < deadline:
+        while slot and self._tied_for and (buffer.queue or buffer.checked_out) and time.monotonic() < deadline:
             time.sleep(0.005)
         self._stop_prefetching()
         if slot:
