@@ -19,12 +19,14 @@ def show(price: str):
         ("prices?RAALD=YES", "AUTO", 0, [WARNING]),
         ("prices?RACP=DELIVER_CURRENT", "AUTO", None, [INFO]),
         ("shared", "CLIENT", None, [INFO]),
+        ("sized", "AUTO", None, [INFO]),
         ("prices?RAALD=YES", "AUTO", None, []),
         ("prices", "CLIENT", None, []),
     ],
 )
 def test_consumer_reports_an_ignored_setting_once(backend, events, monkeypatch, source, mode, prefetch, levels):
     monkeypatch.setenv("JMSCLIENT_DESTINATIONS__SHARED__READAHEADALLOWED", "YES")
+    monkeypatch.setenv("JMSCLIENT_DESTINATIONS__SIZED__READ_AHEAD_MESSAGES", "50")
     with connect(backend.url) as connection:
         for _ in range(2):
             connection.create_session(AcknowledgeMode[mode]).create_consumer(source, prefetch=prefetch)
@@ -57,3 +59,10 @@ def test_embedded_broker_names_the_non_persistent_messages_that_end_with_it(tmp_
         assert session.create_consumer("prices").receive(30)
     counts = {event.fields["destination"]: event.fields["count"] for event in named(events, "messages_ended")}
     assert counts == {"queue:///prices": 149, "queue:///rates": 1}
+
+
+def test_trigger_with_several_lanes_reports_an_ignored_setting_once(backend, events):
+    worker = Worker(backend.url, history=None)
+    worker.trigger("prices?RAALD=YES", transacted=True, concurrency=3)(show)
+    with worker:
+        assert [event.level for event in named(events, "read_ahead")] == [WARNING]

@@ -79,7 +79,11 @@ class DeferredMessages:
     @property
     def has_room(self) -> bool:
         """Whether another message may be deferred."""
-        waiting = self.waiting() if self._sizing.allowance else []
+        if len(self) < self._sizing.max_deferred:
+            return True
+        if len(self) >= self._sizing.max_deferred + (self._sizing.allowance or 0):
+            return False
+        waiting = self.waiting()
         exempt = self._sizing.exempt((arrival.size for arrival in waiting), self._intake.buffer.window_bytes)
         counted_duplicates = min(len(self._duplicates), len(waiting) - exempt) if waiting else len(self._duplicates)
         return len(self._failed) + counted_duplicates < self._sizing.max_deferred

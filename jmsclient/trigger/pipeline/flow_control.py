@@ -40,6 +40,7 @@ class PrefetchPacer:
         self._buffer, limiter = context.intake.buffer, context.rate_limiter
         self._sizing = sizing
         self.rate = None if limiter is None else limiter.per_second
+        self.pace = 0
         self.is_active = sizing.is_paced
         self._requests_in_bulk = context.intake.take_on_arrival and limiter is None
         self._rests_until = 0.0  # once the limit has reached a window that never changes, it stays there for the period
@@ -60,12 +61,12 @@ class PrefetchPacer:
         if elapsed >= PACING_PERIOD:
             self._admitted_last_period = admitted - self._admitted_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._admitted_at_start = now, admitted
-        pace, remaining = max(self._admitted_last_period, admitted - self._admitted_at_start), 0
+        self.pace, remaining = max(self._admitted_last_period, admitted - self._admitted_at_start), 0
         if self._requests_in_bulk:
             remaining = buffer.granted + max(0, waiting - free_slots)
-            if pace >= buffer.window:
+            if self.pace >= buffer.window:
                 self._rests_until = self._period_start + PACING_PERIOD
-        buffer.max_prefetched = self._sizing.paced(pace, max(0, free_slots - waiting), self.rate, remaining)
+        buffer.max_prefetched = self._sizing.paced(self.pace, max(0, free_slots - waiting), self.rate, remaining)
 
 
 class FlowControl:
@@ -245,8 +246,10 @@ class FlowControl:
         """Request `free_slots` more messages if the window allows, because all buffered messages are blocked while handlers are
         idle.
         """
-        buffer, blocked = self._intake.buffer, self._intake.queue.copy()
-        wanted = self._sizing.searching(len(blocked), map(key_of, blocked), free_slots, self._durations, self._pacer.rate)
+        buffer, blocked, pacer = self._intake.buffer, self._intake.queue.copy(), self._pacer
+        wanted = self._sizing.searching(
+            len(blocked), map(key_of, blocked), free_slots, self._durations, pacer.rate, pace=pacer.pace
+        )
         buffer.max_prefetched = max(buffer.max_prefetched, wanted)
         self._intake.top_up()
 

@@ -22,7 +22,8 @@ REFILL_FRACTION = 0.75
 """The fraction of its paced size to which read ahead lets the buffer fall, so that one request fetches many messages."""
 MAX_BLOCKED_WORK = 5.0
 """The seconds of work that paced read ahead may buffer in search of a free `order_by` key, for each key and each handler."""
-ASSUMED_CALL_DURATION = 0.25
+MAX_UNMEASURED = 20
+"""The number of messages that this search may buffer in total until a call has shown how long they take."""
 MIN_DISCARDABLE = 10
 """The smallest paced buffer under DELIVER_CURRENT, where a stop does not have to run it."""
 ORDERED_FACTOR = 4
@@ -89,7 +90,7 @@ class BufferSizing:
         return target
 
     def searching(
-        self, buffered: int, keys: Iterable[object], idle_slots: int, durations: Sequence[float], rate: float | None
+        self, buffered: int, keys: Iterable[object], idle_slots: int, durations: Sequence[float], rate: float | None, *, pace: int
     ) -> int:
         """Return how many messages to prefetch if all buffered ones have busy `keys`. `durations` are those of recent calls."""
         wanted = buffered + max(idle_slots, buffered // 4 if self._reads_ahead and rate is None else 0)  # to save round trips
@@ -97,13 +98,17 @@ class BufferSizing:
             return wanted
         if rate is not None:
             wanted = min(wanted, int(rate * MAX_BLOCKED_WORK))
-        recent = list(islice(reversed(durations), 20)) or [ASSUMED_CALL_DURATION]
+        if not durations:
+            return min(wanted, MAX_UNMEASURED)
+        recent = list(islice(reversed(durations), 20))
         seconds = sum(recent) / len(recent)
         if wanted * seconds <= MAX_BLOCKED_WORK:
             return wanted
         calls = int(MAX_BLOCKED_WORK / seconds)
         room = calls - max(Counter(keys).values(), default=0)  # every further message may have the most frequent key
-        return min(wanted, buffered + room, calls * self._concurrency * self._batch)
+        # A fuller batch may take longer, so a call counts for several messages only as far as the pace confirms it.
+        batched = min(calls * self._concurrency * self._batch, int(pace * MAX_BLOCKED_WORK / PACING_PERIOD))
+        return min(wanted, buffered + room, max(calls * self._concurrency, batched))
 
     def exempt(self, sizes: Iterable[int], max_bytes: int) -> int:
         """Return how many waiting messages with these sizes fit into the allowance."""

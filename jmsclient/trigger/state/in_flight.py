@@ -142,8 +142,9 @@ class InFlight:
 
     def is_beyond(self, item: WorkItem, window: int) -> bool:
         """Return whether older messages fill the window, so that only the allowance has admitted this one (TR-57)."""
+        newest = islice(reversed(self.running.values()), max(0, len(self.running) - window))  # few, unlike a large window
         fetched = (other for other in self.running.values() if other.parked is None)
-        return self.has_allowance and len(self.running) > window and item in islice(fetched, window, None)
+        return self.has_allowance and item in newest and item in islice(fetched, window, None)
 
     def is_being_dead_lettered(self, item: WorkItem) -> bool:
         """Return whether another delivery of the same message is being dead-lettered and is not settled yet."""

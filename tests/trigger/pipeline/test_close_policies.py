@@ -271,6 +271,7 @@ def test_keys_that_arrive_in_runs_run_side_by_side(backend, source, run_length):
     handlers, worker = Handlers(), Worker(backend.url, history=None)
     worker.trigger(source, name="t", concurrency=4, order_by=lambda message: message.text)(handlers.plain)
     with worker:
+        worker.triggers["t"].pipeline.durations.append(0.25)
         backend.deliver(Q, sorted("abcd" * run_length), persistent=False)
         wait_until(lambda: sorted(handlers.texts) == list("abcd"))
         handlers.proceed.set()

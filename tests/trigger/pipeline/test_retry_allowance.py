@@ -4,6 +4,7 @@ import asyncio
 import threading
 from contextlib import ExitStack
 from dataclasses import replace
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from jmsclient import Retry, TransientError, Worker, connect
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.trigger.state.in_flight import InFlight
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-57")
@@ -221,3 +223,21 @@ def test_waiting_copies_share_the_allowance_and_its_standstill(tmp_path):
             finish.set()
             wait_until(lambda: trigger.counters["duplicate"] == 40 and trigger.standstills["retry"] is None)
     assert sorted(runs) == ["long", "short"]
+
+
+def test_wind_down_ends_the_postponement(outage, clock):
+    _, worker, retries_after = outage(clock)
+    worker.triggers["t"].pipeline._stop_flags.winds_down = True
+    assert retries_after(1) == 2
+
+
+def test_parked_messages_take_no_place_in_the_window():
+    items = [Mock(parked=parked) for parked in ("parked", None, None, None, "parked")]
+    in_flight = Mock(running=dict(enumerate(items)), has_allowance=True)
+    assert [item for item in items if InFlight.is_beyond(in_flight, item, 2)] == [items[3]]
+
+
+def test_one_blocked_lane_is_no_standstill(start):
+    trigger = start(notify, ["up"], concurrency=2, transacted=True)
+    trigger.pipeline._parts.flow_control._lanes[0] = lambda: Mock(seconds=1)
+    assert trigger.standstills["retry"] is None

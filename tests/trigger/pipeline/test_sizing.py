@@ -73,6 +73,7 @@ def test_allowance_exempts_waiting_messages(tmp_path, policy, concurrency, sizes
     ("policy", "keys", "durations", "rate", "size"),
     [
         (ALL, "a" * 19, [], None, 20),
+        (ALL, "abc" * 6, [], None, 20),
         (ALL, "a" * 10, [0.5], None, 10),
         (ALL, "ab" * 8, [0.5], None, 18),
         (ALL, "abcde" * 8, [0.5], None, 40),
@@ -84,4 +85,9 @@ def test_allowance_exempts_waiting_messages(tmp_path, policy, concurrency, sizes
     ],
 )
 def test_search_for_a_free_key_is_limited_per_key_and_per_handler(policy, keys, durations, rate, size):
-    assert sizing(policy, concurrency=4, order_by="key").searching(len(keys), keys, 2, durations, rate) == size
+    assert sizing(policy, concurrency=4, order_by="key").searching(len(keys), keys, 2, durations, rate, pace=100) == size
+
+
+@pytest.mark.parametrize(("pace", "size"), [(1, 20), (12, 60), (100, 80)])
+def test_search_counts_on_full_batches_only_as_far_as_the_pace_confirms(pace, size):
+    assert sizing(ALL, concurrency=2, batch=4, order_by="key").searching(90, range(90), 4, [0.5], None, pace=pace) == size
