@@ -13,7 +13,7 @@ class Traffic:
         self.policy.round_trip, self.policy.break_even = round_trip, break_even
         self.buffer = SimpleNamespace(window=window, window_bytes=8 << 20, finished=0)
 
-    def flow(self, count, pace, *, size=700, persistent=False, limit=1, finishes=True):
+    def flow(self, count, pace, *, size=500, persistent=False, limit=1, finishes=True):
         """Receive messages, and return the number that the prefetch may then hold."""
         for _ in range(count):
             self.now += 1 / pace

@@ -213,7 +213,7 @@ class MessageDecoder:
 
 
 def _pop_wire_details(properties: dict[str, Any]) -> WireDetails | None:
-    content_type, encoding = (str(properties.pop(name, None) or "") for name in (CONTENT_TYPE, CONTENT_ENCODING))
+    content_type, encoding = str(properties.pop(CONTENT_TYPE, None) or ""), str(properties.pop(CONTENT_ENCODING, None) or "")
     return WireDetails(content_type=content_type or None, content_encoding=encoding or None) if content_type or encoding else None
 
 

@@ -20,7 +20,7 @@ QUICK_PACE = 50.0
 """The messages per second from which the prefetch pays. With a distant broker, one message in four round trips is enough."""
 PERIOD, IDLE_TIMEOUT = 1.0, 15.0
 """The seconds over which the pace is measured, and after which a prefetch ends if it has had little to fetch."""
-HEADER_BYTES = 300
+HEADER_BYTES = 500  # as Artemis encodes a message
 
 
 class PrefetchPolicy:
