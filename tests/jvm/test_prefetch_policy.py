@@ -83,10 +83,11 @@ def test_time_without_messages_does_not_lower_the_pace():
     assert traffic.flow(20, 500) == 448
 
 
-def test_run_after_a_short_one_must_be_long_enough_to_pay():
+@pytest.mark.parametrize("between", [1, 2])
+def test_run_after_a_short_one_must_be_long_enough_to_pay(between):
     traffic = Traffic(break_even=200)
     for run, starts in [(50, True), (250, False), (250, False), (400, True), (110, True), (250, False)]:
-        assert (bool(traffic.flow(run, 1000)), traffic.flow(1, 1000, persistent=True)) == (starts, 0)
+        assert (bool(traffic.flow(run, 1000)), traffic.flow(between, 1000, persistent=True)) == (starts, 0)
 
 
 def test_few_quick_messages_do_not_start_the_prefetch():

@@ -54,7 +54,7 @@ class PrefetchPolicy:
         self._run += len(messages)
         self.singles_remaining = max(0, self.singles_remaining - len(messages))
         if messages[-1].persistent:  # the next run will probably be as long as this one
-            self.interrupt(LATER_RUN + self.break_even * (self._run <= LATER_RUN + self.break_even))
+            self.interrupt(LATER_RUN + self.break_even * (1 < self._run <= LATER_RUN + self.break_even))
             self._run = 0
 
     def interrupt(self, singles: int = FIRST_RUN) -> None:
