@@ -113,9 +113,9 @@ def test_messages_that_wait_for_a_retry_take_no_place_of_a_handler(manager, opti
 
 
 @pytest.mark.rule("IF-46")
-@pytest.mark.parametrize("waiting", [4, 14])
+@pytest.mark.parametrize("waiting", [4, 34])
 def test_waiting_for_another_worker_uses_up_no_delivery(manager, session, history, waiting):
-    """A second worker gets copies of the messages that the first is running. With 14 of them, it reaches its bound of 10."""
+    """A second worker gets copies of the messages that the first is running. 34 of them exceed its window and allowance of 30."""
     first, second, gate, started, done = Worker(URL, history=history), Worker(URL, history=history), threading.Event(), [], []
 
     @first.trigger("FIRST", name="book", concurrency=waiting)
@@ -134,8 +134,8 @@ def test_waiting_for_another_worker_uses_up_no_delivery(manager, session, histor
         wait_until(lambda: len(started) == waiting)
         with second:
             trigger = second.triggers["book"]
-            wait_until(lambda: done if waiting == 4 else trigger.counters["in_progress"] >= 10)
-            assert (held(second), trigger.buffer["released"]) == (min(waiting + 1, 10), 0)
+            wait_until(lambda: done if waiting == 4 else trigger.counters["in_progress"] >= 30)
+            assert (held(second), trigger.buffer["released"]) == (min(waiting + 1, 30), 0)
             gate.set()
             wait_until(lambda: done == ["last"] and trigger.counters["duplicate"] == waiting)
             assert trigger.buffer["fetched"] == waiting + 1
