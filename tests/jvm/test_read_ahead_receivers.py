@@ -313,3 +313,14 @@ def test_prefetch_starts_on_a_distant_broker_although_acknowledgements_do_not_wa
     monkeypatch.setattr(FakeDecoder, "last_message", SimpleNamespace(acknowledge=slot.session.commit), raising=False)
     application.run(1.1, 1000)
     assert provider.prefetches
+
+
+@pytest.mark.parametrize(("groups", "keeps_order"), [(3, True), (0, False)])
+def test_concurrent_trigger_ends_its_prefetch_in_order_if_it_has_groups(monkeypatch, groups, keeps_order):
+    provider, closes = prices(monkeypatch, 1000, groups=groups), []
+    application = Application(provider, "prefetch", 4)
+    application.context.profile.prepare_ordered_close = lambda *arguments: closes.append(arguments)
+    application.run(3, 100)
+    assert prefetched(provider)
+    application.stop()
+    assert bool(closes) == keeps_order

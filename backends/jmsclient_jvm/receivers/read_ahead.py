@@ -375,7 +375,7 @@ class ReadAheadReceiver(PooledReceiver):
             self.executor.post_later(CHECK_INTERVAL, self._check_prefetch)
 
     def _retire_consumer(self, slot: ConsumerSlot) -> None:
-        if slot.prefetch and slot.consumer is not None and self._backlog and self.spec.concurrency == 1:
+        if slot.prefetch and slot.consumer is not None and self._backlog and (self.spec.concurrency == 1 or self._tied_for):
             with suppress(jpype.JException, TypeError):  # the connection is lost, or the client is wrapped
                 self._context.profile.prepare_ordered_close(slot.session, slot.consumer, self._source, self._policy.limit)
         super()._retire_consumer(slot)
