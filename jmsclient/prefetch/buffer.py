@@ -384,7 +384,7 @@ class Buffer:
 
     @property
     def finished(self) -> int:
-        """The number of messages that have left the buffer for good, and are no longer being processed."""
+        """The number of messages that have left the buffer, except released ones and those still being processed."""
         return self.fetched - len(self.queue) - len(self.checked_out) - self.released
 
     def oldest_age(self, now: float) -> float:
