@@ -64,7 +64,7 @@ class Outage:
     def begin(self) -> None:
         self._backend.refuse_connect(ConnectionLostError("nobody listens"))
         self._backend.lose_link()
-        self._wait(lambda: self._link.present is None)
+        self._wait(lambda: (thread := self._link._thread) and thread.ident)  # reconnecting starts after the consumers are told
 
     def end(self) -> None:
         self._backend.refuse_connect(None)
