@@ -195,7 +195,7 @@ class JvmContext:
         and all other errors end the connection.
         """
         translated = self.translate(error)
-        if self.profile.is_send_refusal(error):
+        if self.profile.is_send_refusal(error) or "AMQ149005" in str(translated):  # Qpid JMS reports an oversized send here
             self.refusals.pauses += isinstance(translated, PublishingPausedError)
             if not self.refusals.are_expected:  # a batch can cause hundreds of reports
                 emit("connection", "send_refused", f"{self.endpoint} refused a send: {translated}", level=logging.WARNING)

@@ -19,6 +19,7 @@ from jmsclient.errors import (
     ConnectionLostError,
     IllegalStateError,
     JmsClientError,
+    MessageTooLargeError,
     TransactionInDoubtError,
     TransactionRolledBackError,
     UnsupportedFeatureError,
@@ -147,7 +148,7 @@ class JvmSession(TransportSession):
             yield from future.wait_in_steps(deadline, "the commit")
         except TransactionRolledBackError:
             raise
-        except (ConfigurationError, AddressFullError, AddressMissingError, PublishingPausedError) as error:  # a send was refused
+        except (ConfigurationError, AddressFullError, AddressMissingError, MessageTooLargeError, PublishingPausedError) as error:
             self._context.refusals.record(error)
             advice = "; the policy BLOCK or outbox=True would wait for room" if isinstance(error, AddressFullError) else ""
             raise TransactionRolledBackError(f"the broker refused the transaction: {error}{advice}") from error

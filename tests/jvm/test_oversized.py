@@ -6,7 +6,7 @@ import pytest
 
 from tests.jvm.deployment import PROGRAMS, Deployment
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, ElasticMq, OpenMq
+from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, ElasticMq, OpenMq, QpidJms
 
 pytestmark = [pytest.mark.real, pytest.mark.full, pytest.mark.timeout(600)]
 
@@ -22,7 +22,8 @@ class LimitedOpenMq(OpenMq):
 
 
 @pytest.mark.parametrize(
-    ("kind", "part"), [(LimitedClassic, "body"), (LimitedOpenMq, "body"), (ElasticMq, "body"), (ArtemisCore, "property")]
+    ("kind", "part"),
+    [(LimitedClassic, "body"), (LimitedOpenMq, "body"), (ElasticMq, "body"), (ArtemisCore, "property"), (QpidJms, "property")],
 )
 def test_large_message_is_refused_and_holds_up_no_other(kind, part, tmp_path_factory, tmp_path):
     with contextmanager(started)(kind, tmp_path_factory) as broker:

@@ -389,6 +389,17 @@ def test_transaction_whose_caller_stops_waiting_cannot_commit_a_part(create_brok
         session.commit(None)
 
 
+def test_commit_that_is_refused_for_an_oversized_send_is_rolled_back(create_broker):
+    broker = create_broker()
+    broker.commit_faults = [MessageTooLargeError("AMQ149005")]
+    session, sender = open_sender(broker, transacted=True)
+    send(sender, lines("a"))
+    with pytest.raises(TransactionRolledBackError) as caught:
+        session.commit(None)
+    assert isinstance(caught.value.__cause__, MessageTooLargeError)
+    assert (broker.arrived, broker.discarded) == ([], 1)
+
+
 def test_refused_send_does_not_hide_earlier_sends_from_a_rollback(create_broker):
     broker = create_broker(room=1, refuses=True)
     session, sender = open_sender(broker, transacted=True)

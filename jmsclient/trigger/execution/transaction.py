@@ -43,7 +43,7 @@ from jmsclient.trigger.delivery import Delivery
 from jmsclient.trigger.execution.handler_session import HandlerSession, LaneSession
 from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase, CallRecord
 from jmsclient.trigger.state.history_client import unclaimed_completion
-from jmsclient.trigger.state.known_ids import watching_commit
+from jmsclient.trigger.state.refused_commits import watching_commit
 from jmsclient.trigger.state.work_item import WorkItem
 
 BLOCKED_WARNING_DELAY, BLOCKED_WARNING_INTERVAL = 3.0, 300.0
@@ -265,8 +265,7 @@ class HandlerTransaction:
         if self.lane_session.rollback_requested:
             raise RolledBackError("the handler rolled its transaction back")
         try:
-            may_know_ids = self.transport_session.duplicate_cache and len(items) == 1  # a Java client's batches have one message
-            with watching_commit(self._name, items[0]) if may_know_ids else nullcontext():
+            with watching_commit(self._name, items[0]) if len(items) == 1 else nullcontext():  # a Java batch has one message
                 self._accept_and_commit(items)
         except IllegalStateError as error:
             if self._closed:

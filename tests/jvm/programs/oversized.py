@@ -45,17 +45,16 @@ with connect(URL) as connection:
     with pytest.raises(MessageTooLargeError):  # nothing is sent, or the workers below would route "unsent"
         connection.create_session().create_producer(QUEUE).send_many(["unsent", LARGE, "unsent"])
     events.subscribe(seen.put)
-    for settings in ({}, {"concurrency": 3}, {"transacted": True}, {"outbox": True}):
+    for settings in ({}, {"concurrency": 3}, {"transacted": True}, {"transacted": True, "concurrency": 3}, {"outbox": True}):
         worker = Worker(URL, history="sqlite:history.db")
-        worker.trigger(QUEUE, error_destination=f"{QUEUE}_failed", lease=2, **settings)(route)
+        worker.trigger(QUEUE, name="route", error_destination=f"{QUEUE}_failed", lease=2, **settings)(route)
         for order in ("before", "large", "after"):
             connection.send(QUEUE, order)
         with worker:
             assert take(f"{QUEUE}_out", 2) == ["after", "before"], settings
             if "outbox" in settings:
                 wait_for("outbox_refused")
-            elif "transacted" in settings and sys.argv[1] == "property":  # Artemis refuses only the commit
-                wait_for("in_doubt")
             else:
                 assert take(f"{QUEUE}_failed", 1) == ["large"], settings
+            assert not worker.triggers["route"].counters["in_doubt"], settings
 print("refused")

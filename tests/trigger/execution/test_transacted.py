@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from jmsclient import Delivery, IllegalStateError, Message, Retry, Session, TransientError, Worker
+from jmsclient import Delivery, IllegalStateError, Message, MessageTooLargeError, Retry, Session, TransientError, Worker
 from jmsclient.errors import ConfigurationError, TransactionInDoubtError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.events import Event
 from jmsclient.history import State, open_history
@@ -312,17 +312,19 @@ def test_rollback_of_unrelated_transaction_does_not_acknowledge_message() -> Non
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("history", [None, "memory:"])
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_commit_that_is_refused_for_a_known_id_fails_its_message_after_one_run(backend, monkeypatch, history, concurrency):
+@pytest.mark.parametrize("cause", [None, MessageTooLargeError("2 MB")], ids=["known id", "too large"])
+def test_commit_that_is_refused_permanently_fails_its_message_after_one_run(backend, monkeypatch, history, concurrency, cause):
+    error = TransactionRolledBackError("refused") if cause else DuplicateIdError("a known id")
+    error.__cause__ = cause
     worker, ran, commit = Worker(backend.url, history=history), [], ScriptedSession.commit
 
     def refuse_the_first(session, deadline):
-        backend.refuse_commits(None if refusals else DuplicateIdError("a known id"))
+        backend.refuse_commits(None if refusals else error)
         refusals.append(True)
         commit(session, deadline)
 
     refusals = []
     monkeypatch.setattr(ScriptedSession, "commit", refuse_the_first)
-    monkeypatch.setattr(ScriptedSession, "duplicate_cache", "node")
 
     @worker.trigger(Q, transacted=True, concurrency=concurrency, on_error="acknowledge")
     def book(body: str, delivery: Delivery) -> None:

@@ -11,7 +11,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.sender import DuplicateIdError
 from jmsclient.trigger.policies import duplicates
-from jmsclient.trigger.state.known_ids import is_committing, was_refused, watching_commit
+from jmsclient.trigger.state.refused_commits import is_committing, refusal_of, watching_commit
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-37")
@@ -28,8 +28,15 @@ def test_refusal_concerns_only_that_message_of_that_trigger_and_only_once():
     with pytest.raises(DuplicateIdError), watching_commit(trigger, item):
         raise DuplicateIdError("a known id")
     others = [("other", item), (trigger, redelivery("b", "tea")), (trigger, redelivery("a", "rum"))]
-    assert not any(was_refused(*other) for other in others)
-    assert [was_refused(trigger, item, forget=True) for _ in range(2)] == [True, False]
+    assert not any(refusal_of(*other) for other in others)
+    assert [bool(refusal_of(trigger, item, forget=True)) for _ in range(2)] == [True, False]
+
+
+def test_first_delivery_does_not_wait_for_the_commit_of_its_copy():
+    first = redelivery("a", "tea")
+    first.arrival.delivery_count = 1
+    with watching_commit("trigger", redelivery("a", "tea")):
+        assert [is_committing("trigger", item) for item in (first, redelivery("a", "tea"))] == [False, True]
 
 
 def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
