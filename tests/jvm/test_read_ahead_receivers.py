@@ -12,9 +12,10 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
+from jmsclient_jvm.receivers import read_ahead
 from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
-from tests.support.fake_jms import INDIVIDUAL, FakeContext, FakeDecoder, FakeProvider, FakePump
+from tests.support.fake_jms import INDIVIDUAL, FakeConsumer, FakeContext, FakeDecoder, FakeProvider, FakePump
 from tests.support.random_cases import tries
 
 CLIENTS = ["no prefetch", "overfetch", "prefetch", "prefetch with individual acknowledgements"]
@@ -324,3 +325,35 @@ def test_concurrent_trigger_ends_its_prefetch_in_order_if_it_has_groups(monkeypa
     assert prefetched(provider)
     application.stop()
     assert bool(closes) == keeps_order
+
+
+@each_concurrency
+def test_groups_keep_their_consumer_until_their_buffered_messages_have_run(monkeypatch, concurrency):
+    provider, unfinished = prices(monkeypatch, 1000, groups=3), []
+    application, close = Application(provider, "prefetch", concurrency), FakeConsumer.close
+    provider.run_for(2)
+    monkeypatch.setattr(read_ahead.time, "sleep", lambda seconds: provider.sleep(seconds) or application.handle(1))
+    monkeypatch.setattr(FakeConsumer, "close", lambda consumer: unfinished.append(application.intake.buffered) or close(consumer))
+    application.run(2, 100)
+    assert (bool(provider.prefetches), set(unfinished)) == (True, {0})
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_other_session_polls_during_the_rollback_of_accepted_messages(monkeypatch, seed):
+    provider, polls = prices(monkeypatch, 200), []
+    provider.random.seed(seed)
+    provider.non_persistent.remove(150)
+    application = Application(provider, "no prefetch", 4, window=400)
+    provider.run_until(lambda: any(arrival.persistent for arrival in application.intake.queue) or application.handle(200))
+    assert any(150 in session.held[1:] for session in provider.sessions)
+    provider.may_fail = lambda operation: operation == "rollback" and polls.append(application.receiver._scheduler.polls)
+    application.handle(200, RELEASE)
+    application.run(1, 1000)
+    assert (polls, sorted(application.ran)) == ([0], list(range(200)))
+
+
+def test_persistent_groups_of_a_concurrent_trigger_are_polled_by_one_session_at_a_time(monkeypatch):
+    provider = FakeProvider(monkeypatch, Random(1), 200, {}, groups=200)
+    application = Application(provider, "no prefetch", 4)
+    application.run(1, 100)
+    assert application.receiver._is_serial

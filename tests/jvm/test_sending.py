@@ -638,3 +638,10 @@ def test_slow_batch_of_the_relay_commits_its_progress_within_its_lease(create_br
         assert relay.send_batch().sent
         assert broker.timeline.now - start < 2.5
     assert (broker.arrived, broker.discarded) == (texts, 0)
+
+
+def test_oversized_send_that_the_client_reports_later_is_logged_as_a_refused_send(create_broker, caplog):
+    context = open_sender(create_broker())[0]._context
+    context.endpoint = "the broker"
+    context._on_exception(MessageTooLargeError("AMQ149005"))
+    assert (caplog.messages, context.failure) == (["the broker refused a send: AMQ149005"], None)

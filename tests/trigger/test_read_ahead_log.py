@@ -5,6 +5,8 @@ from logging import DEBUG, INFO, WARNING
 import pytest
 
 from jmsclient import AcknowledgeMode, Worker, connect
+from jmsclient_embedded.registry import open_broker
+from tests.support.embedded.shutdown import close_broker
 from tests.support.recorded import named
 
 
@@ -66,3 +68,13 @@ def test_trigger_with_several_lanes_reports_an_ignored_setting_once(backend, eve
     worker.trigger("prices?RAALD=YES", transacted=True, concurrency=3)(show)
     with worker:
         assert [event.level for event in named(events, "read_ahead")] == [WARNING]
+
+
+def test_embedded_broker_does_not_advise_persistence_for_a_temporary_queue(tmp_path, events):
+    broker = open_broker("shop", {"store": f"{tmp_path}/shop.db"})
+    with connect(f"embedded:shop?store={tmp_path}/shop.db") as connection:
+        session = connection.create_session()
+        for destination in ("prices", session.create_temporary_queue()):
+            session.create_producer(destination, persistent=False).send("1")
+        close_broker(broker)
+    assert [event.fields["destination"] for event in named(events, "messages_ended")] == ["queue:///prices"]

@@ -1,12 +1,13 @@
-"""A commit that is refused for a known `_AMQ_DUPL_ID` fails only its own message, and only once."""
+"""A commit that is refused for a known `_AMQ_DUPL_ID` or an oversized send fails only its own message, and only once."""
 
 from contextlib import suppress
+from types import NoneType
 from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 
-from jmsclient import Message, Worker
+from jmsclient import Message, MessageTooLargeError, TransactionRolledBackError, Worker
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.sender import DuplicateIdError
@@ -43,12 +44,13 @@ def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
     def overtake(trigger, item):
         """Classify the redelivery during another lane's commit, which is then refused."""
         monkeypatch.undo()
+        items.append((trigger, item))
         with suppress(DuplicateIdError), watching_commit(trigger, Mock(id=item.id, arrival=item.arrival)):
             result = is_committing(trigger, item)
             raise DuplicateIdError("a known id")
         return result
 
-    ran = []
+    ran, items = [], []
     monkeypatch.setattr(duplicates, "is_committing", overtake)
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
@@ -60,4 +62,20 @@ def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
         with worker:
             backend.deliver(QUEUE, Message("known"), delivery_count=2)
             wait_until(lambda: worker.triggers[QUEUE].counters["failed"] == 1)
-    assert ran == []
+    assert (ran, refusal_of(*items[0])) == ([], None)
+
+
+@pytest.mark.parametrize(("cause", "kind"), [(MessageTooLargeError("2 MB"), MessageTooLargeError), (OSError("reset"), NoneType)])
+def test_rollback_fails_the_redelivery_only_if_a_send_was_too_large(cause, kind):
+    trigger, item = uuid4().hex, redelivery("a", "tea")
+    with pytest.raises(TransactionRolledBackError), watching_commit(trigger, item):
+        raise TransactionRolledBackError("refused") from cause
+    first_delivery = Mock(id="a", parked=None, arrival=Mock(content=item.arrival.content, delivery_count=1))
+    assert refusal_of(trigger, first_delivery) is None
+    assert type(refusal_of(trigger, item, forget=True)) is kind
+
+
+def test_redelivery_does_not_wait_for_the_commit_of_another_trigger_or_body():
+    with watching_commit("trigger", redelivery("a", "tea")):
+        assert not is_committing("other", redelivery("a", "tea"))
+        assert not is_committing("trigger", redelivery("a", "rum"))

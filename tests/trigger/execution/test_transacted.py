@@ -337,3 +337,20 @@ def test_commit_that_is_refused_permanently_fails_its_message_after_one_run(back
         backend.deliver(Q, Message("next"))
         wait_until(lambda: [content.body() for content in backend.waiting(OUT)] == ["next"])
     assert ran == ["known", "next"]
+
+
+@pytest.mark.rule("TR-37")
+def test_oversized_commit_of_a_batch_does_not_fail_its_first_message(backend):
+    error = TransactionRolledBackError("refused")
+    error.__cause__ = MessageTooLargeError("2 MB")
+    worker, calls = Worker(backend.url, history="memory:"), []
+
+    @worker.trigger(Q, transacted=True, batch=2, batch_wait=5, on_error="acknowledge")
+    def book(bodies: list[str]) -> None:
+        backend.refuse_commits(None if calls else error)
+        calls.append(bodies)
+
+    with worker:
+        backend.deliver(Q, ["small", "large"])
+        wait_until(lambda: any("small" in bodies for bodies in calls[1:]))
+    assert calls[0] == ["small", "large"]
