@@ -116,7 +116,7 @@ class AdmissionControl:
             self._flow_control.request(now, free_slots)
         arrivals = self._deferred.take(now, free_slots)
         if throttle is not None and not arrivals:
-            free_slots = throttle.limit_to_batches(now, free_slots)
+            free_slots = throttle.limit_to_batches(now, free_slots, self._flow_control.max_batch_wait)
         if free_slots > len(arrivals) and not self._is_buffer_blocked():
             if may_run is None:
                 admitted = self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))

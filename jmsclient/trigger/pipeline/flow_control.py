@@ -98,7 +98,7 @@ class FlowControl:
         self._intake = intake = context.intake
         self._demand = context.demand
         self._capabilities = capabilities
-        self._idle_timeout = idle_timeout
+        self._idle_timeout = idle_timeout = idle_timeout + declaration.batch_wait if idle_timeout else 0.0
         self._overdue = OverdueReleaser(
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {display_name(name)!r}", fields={"trigger": name}
         )
@@ -186,6 +186,11 @@ class FlowControl:
             self._intake.resize(size)
         if received_ahead and not window.receives_ahead and buffer.granted:
             self.drain()
+
+    @property
+    def max_batch_wait(self) -> float:
+        """The seconds after which a partial batch must start, because the hold limit would soon release its messages."""
+        return 0.9 * self._max_hold or math.inf
 
     def _may_starve(self) -> bool:
         """Return whether the trigger is fetching but has no buffered message."""

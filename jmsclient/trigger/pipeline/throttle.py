@@ -50,7 +50,7 @@ class Throttle:
             self.wake_at = min(self._limiter.next_at, now + RECHECK_INTERVAL)
         return self._permits
 
-    def limit_to_batches(self, now: float, free_slots: int) -> int:
+    def limit_to_batches(self, now: float, free_slots: int, max_wait: float) -> int:
         """Return how many messages to take from the buffer, at most `free_slots`. Allow only full batches until `batch_wait` is
         over.
         """
@@ -67,7 +67,7 @@ class Throttle:
             self._batch_deadline = None
             return free_slots if buffered >= free_slots else buffered - buffered % self._full_batch_size
         if self._batch_deadline is None:
-            self._batch_deadline = now + self.batch_wait
+            self._batch_deadline = now + min(self.batch_wait, max_wait)
         if now >= self._batch_deadline:
             return free_slots
         self.wake_at = self._batch_deadline

@@ -75,6 +75,29 @@ def test_buffered_messages_are_released_after_half_of_the_brokers_hold_limit(eve
         assert backend.violations == []
 
 
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize(("hold_limit", "batch_wait"), [(None, 40), (60, 600)])
+def test_long_batch_wait_ends_before_its_messages_are_released(
+    events, clock, with_manual_clock, concurrency, hold_limit, batch_wait
+):
+    batches = []
+    capabilities = Capabilities(drain="yes", reject="dead_letter", release_without_count=True, hold_limit=hold_limit)
+    with ScriptedBackend(capabilities=capabilities) as backend:
+        worker = with_manual_clock(Worker(backend.url))
+
+        @worker.trigger(Q, batch=2, batch_wait=batch_wait, concurrency=concurrency)
+        def book(bodies: list[str]) -> None:
+            batches.append(bodies)
+
+        with worker:
+            backend.deliver(Q, ["alone"])
+            throttle = worker.triggers[Q].pipeline._parts.admission.throttle
+            wait_until(lambda: throttle.wake_at)
+            clock.advance(28 if hold_limit else 41)
+            wait_until(lambda: batches == [["alone"]])
+    assert not {"idle", "hold_limit"} & {event.name for event in events}
+
+
 @pytest.mark.rule("RA-9")
 def test_trigger_with_a_slow_handler_prefetches_few_messages() -> None:
     """A slow worker must not prefetch most of the queue while another worker is idle."""
