@@ -1,4 +1,4 @@
-"""Runs a scene through `openwire://`, because the single factory of Classic's JNDI never prefetches."""
+"""Runs two scenes through `openwire://`, because the single factory of Classic's JNDI never prefetches."""
 
 import pytest
 
@@ -11,13 +11,14 @@ from tests.support.brokers.jms_providers import ClassicOpenWire
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(900)]
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def server(tmp_path_factory):
     yield from started(ClassicOpenWire, tmp_path_factory)
 
 
-def test_ending_a_prefetch_keeps_the_order(server, tmp_path):
+@pytest.mark.parametrize("occasion", ["when_the_pace_changes", "across_restarts"])
+def test_ending_a_prefetch_keeps_the_order(server, tmp_path, occasion):
     url = f"{Classic.url.fget(server).replace('amqp', 'openwire', 1)}?classpath={server.jars}"
     with Runner(Target(url=url, queues=("q.source", "q.output", "q.failed")), tmp_path) as runner:
-        outcome, detail, log = runner.run("read_ahead_keeps_the_order_when_the_pace_changes")
+        outcome, detail, log = runner.run(f"read_ahead_keeps_the_order_{occasion}")
     assert (outcome != FAILED, detail) == (True, ""), log

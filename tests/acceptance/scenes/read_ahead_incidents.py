@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import replace
+from itertools import pairwise
 
 from jmsclient import Message
 from jmsclient.destination import Persistence
@@ -33,6 +34,27 @@ def read_ahead_keeps_the_order_when_the_pace_changes(stage):
         with stage.worker(show, source, history=None):
             wait_for_runs(runs, count)
     expect("runs", runs, prices)
+
+
+@scene
+def read_ahead_keeps_the_order_across_restarts(stage):
+    """A quick worker returns a large prefetch to the broker. A slow worker then prefetches a part of it, and returns that too."""
+    source, prices, runs = filled_source(stage, prices=()), numbers(1500), []
+
+    def run_until(count, delay=0):
+        def show(price: str):
+            runs.append(int(price))
+            time.sleep(delay)
+
+        with stage.worker(show, source, history=None):
+            wait_for_runs(runs, min(count, len(prices)))
+
+    send_prices(stage, prices)
+    for _ in range(3):  # a new JVM may be too slow for a large prefetch
+        run_until(len(runs) + 30)
+        run_until(len(runs) + 30, delay=0.007)
+    run_until(len(prices))
+    expect("jumps in the order", [(last, price) for last, price in pairwise([-1, *runs]) if price != last + 1], [])
 
 
 def die_while_reading_ahead(stage):
