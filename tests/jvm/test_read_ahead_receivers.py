@@ -15,7 +15,7 @@ from jmsclient_jvm.profiles.base import Profile, QueueTraits
 from jmsclient_jvm.receivers import read_ahead
 from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
-from tests.support.fake_jms import INDIVIDUAL, FakeConsumer, FakeContext, FakeDecoder, FakeProvider, FakePump
+from tests.support.fake_jms import INDIVIDUAL, FakeConsumer, FakeContext, FakeDecoder, FakeProvider, FakePump, FakeSession
 from tests.support.random_cases import tries
 
 CLIENTS = ["no prefetch", "overfetch", "prefetch", "prefetch with individual acknowledgements"]
@@ -314,6 +314,25 @@ def test_prefetch_starts_on_a_distant_broker_although_acknowledgements_do_not_wa
     monkeypatch.setattr(FakeDecoder, "last_message", SimpleNamespace(acknowledge=slot.session.commit), raising=False)
     application.run(1.1, 1000)
     assert provider.prefetches
+
+
+def test_one_quick_commit_does_not_prevent_the_prefetch(monkeypatch):
+    provider, commit, delays = prices(monkeypatch, 300), FakeSession.commit, iter([0.005])
+    monkeypatch.setattr(FakeSession, "commit", lambda session: provider.sleep(next(delays, 0.05)) or commit(session))
+    Application(provider, "prefetch", 1).run(3, 1000)
+    assert provider.prefetches
+
+
+@each_concurrency
+def test_fixed_prefetch_fills_the_buffers_limit_and_ends_only_when_idle(monkeypatch, concurrency):
+    monkeypatch.setattr(Profile, "needs_fixed_prefetch", lambda *_: True)
+    provider = prices(monkeypatch, 1000)
+    application = Application(provider, "prefetch", concurrency)
+    application.run(3, 60)
+    application.run(5, 0)
+    assert (len(provider.prefetches), prefetched(provider)) == (1, 100)
+    application.run(15, 0)
+    assert not prefetched(provider)
 
 
 @pytest.mark.parametrize(("groups", "keeps_order"), [(3, True), (0, False)])

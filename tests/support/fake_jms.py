@@ -214,6 +214,7 @@ class FakeContext(JvmContext):
     def __init__(self, provider, max_sessions):
         self.provider, self.max_sessions = provider, max_sessions
         self.clock, self.profile, self.sessions = ManualClock(), Profile(), SessionSupply(self)
+        self.factory = None
         self.profile.queue_traits = lambda *_: provider.traits
         self.reserves_groups, self.connection = True, SimpleNamespace(getClientID=lambda: None)
         self.pool_ties, self.prefetching_factory, self.profile.overfetches_after_timeout = {}, lambda _: None, True

@@ -102,6 +102,10 @@ class Profile:
     def enable_prefetch(self, factory: Any, size: PrefetchSize) -> None:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
 
+    def needs_fixed_prefetch(self, factory: Any) -> bool:
+        """Return whether a prefetch must start at its full size, and then ignore the application's pace."""
+        return False
+
     def prepare_ordered_close(self, session: Any, consumer: Any, source: Any, limit: int) -> None:
         """Make sure that closing a prefetching consumer keeps the queue's order. No prefetch has held more than `limit`."""
 

@@ -38,6 +38,10 @@ class GenericProfile(Profile):
         for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
             set_property(factory, name, str(getattr(size, KNOWN_PREFETCH_SETTINGS[name])))
 
+    def needs_fixed_prefetch(self, factory: Any) -> bool:
+        """Recognise Qpid JMS. Classic reorders its queue if a small prefetch closes, and Broker-J counts the returned messages."""
+        return hasattr(factory, "getRemoteURI")
+
     def prefetches(self, factory: Any) -> bool:
         values = [value for name, value in prefetch_settings(factory).items() if name in KNOWN_PREFETCH_SETTINGS]
         return not values or any(values)

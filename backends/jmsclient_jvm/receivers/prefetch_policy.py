@@ -29,12 +29,14 @@ class PrefetchPolicy:
     def __init__(self) -> None:
         self.size: PrefetchSize | None = None
         """The size that the prefetch should have, or None if it should be off."""
+        self.is_fixed = False
+        """Whether the prefetch is as large as the buffer allows, and lasts while messages arrive."""
         self.limit = FULL_PREFETCH.messages
         self.singles_remaining = FIRST_RUN
         self.break_even = 0
         """The number of messages that could be received one by one in the time that a prefetch takes to start and end."""
         self.round_trip = math.inf
-        """The seconds that the fastest commit took."""
+        """The seconds that the fastest recent commit took."""
         self._run = self._weight = 0
         self._message_bytes = 1.0
         self._samples: deque[tuple[float, int]] = deque()
@@ -80,7 +82,9 @@ class PrefetchPolicy:
         wanted = self._sized(min(limit, max(FIRST_RUN, _rounded(pace * PERIOD))))
         if size is None:
             if pace >= quick_pace and (count >= FIRST_RUN or seconds >= PERIOD):
-                self.size = wanted
+                self.size = self._sized(limit) if self.is_fixed else wanted
+        elif self.is_fixed:
+            self.size = size if now - self._received_at < IDLE_TIMEOUT else None
         elif size.messages > 2 * limit or not 1 / 3 < size.bytes / self._sized(size.messages).bytes < 3:
             self.size = None  # the messages have changed their size
         elif pace >= quick_pace / 2 and size.messages <= 2 * wanted.messages:

@@ -89,6 +89,7 @@ class ReadAheadReceiver(PooledReceiver):
         super().open()
         admits_more = self.ties.access in (SourceAccess.OPEN, SourceAccess.UNKNOWN)
         self._may_prefetch = self.spec.kind == "queue" and admits_more and self._can_use_second_connection()
+        self._policy.is_fixed = self._may_prefetch and self._context.profile.needs_fixed_prefetch(self._context.factory)
         traits = None if self.spec.consumers else self._source_traits(self._ledger.records[0].session.session)
         if traits and traits.max_consumers == 1:
             self._tied_for = math.inf
@@ -193,7 +194,7 @@ class ReadAheadReceiver(PooledReceiver):
         started_at = time.monotonic()
         slot.commit()
         seconds = time.monotonic() - started_at if slot.is_transacted else self._fastest_receive  # `acknowledge` may not wait
-        self._policy.round_trip = min(self._policy.round_trip, seconds)
+        self._policy.round_trip = min(1.1 * self._policy.round_trip + 1e-6, seconds)  # forget an unusually quick commit
         self._deliver_settled(self._without_accepted(batch))
 
     def _may_overlap(self) -> bool:
