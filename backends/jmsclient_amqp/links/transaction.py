@@ -10,8 +10,15 @@ from collections.abc import Callable
 from typing import Final
 
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.errors import JmsClientError, TransactionInDoubtError, TransactionRolledBackError, UnsupportedFeatureError
+from jmsclient.errors import (
+    JmsClientError,
+    MessageTooLargeError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+)
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
+from jmsclient_amqp.connection.errors import permanent_rejection
 from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED, DECLARED, REJECTED, DeliveryState, PeerOutcome, transactional
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.performatives import Coordinator
@@ -208,7 +215,10 @@ class AmqpTransaction:
             future.set_result(None)
         elif outcome.code == REJECTED:
             reason: Condition | str = outcome.condition or "without a reason"
-            future.fail(TransactionRolledBackError(f"the broker did not commit ({reason})"))
+            error = TransactionRolledBackError(f"the broker did not commit ({reason})")
+            if isinstance(refusal := permanent_rejection("a send", outcome.condition), MessageTooLargeError):
+                error.__cause__ = refusal
+            future.fail(error)
         else:
             future.fail(TransactionInDoubtError("the broker did not report whether it committed"))
 

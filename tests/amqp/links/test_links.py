@@ -25,6 +25,7 @@ from jmsclient.errors import (
     InvalidDestinationError,
     InvalidSelectorError,
     JmsClientError,
+    MessageTooLargeError,
     RequestTimeoutError,
     ResourceAllocationError,
     SendError,
@@ -836,20 +837,22 @@ def test_coordinator_loss_ends_a_discharge_that_was_not_sent(peer: Peer, connect
 
 
 @pytest.mark.rule("IF-28")
-def test_rejected_commit_rolls_back(peer: Peer, connect: Connect) -> None:
+@pytest.mark.parametrize(("reason", "is_too_large"), [("no space", False), ("AMQ149005", True)])
+def test_rejected_commit_rolls_back(peer: Peer, connect: Connect, reason: str, is_too_large: bool) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
 
     def reject(conversation: Conversation, frame: Frame) -> None:
         if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32"):
-            state = described(0x25, encode_list([error("amqp:transaction:rollback", "no space")]))
+            state = described(0x25, encode_list([error("amqp:transaction:rollback", reason)]))
             conversation.send(frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, state)
         else:
             answer(conversation, frame)
 
     peer.on[TRANSFER] = reject
-    with pytest.raises(TransactionRolledBackError, match="no space"):
+    with pytest.raises(TransactionRolledBackError, match=reason) as caught:
         client.session.commit(client.deadline())
+    assert isinstance(caught.value.__cause__, MessageTooLargeError) == is_too_large
 
 
 @pytest.mark.rule("IF-28")
