@@ -12,6 +12,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, RELEASE, ReceiverSpec
 from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.profiles.base import Profile, QueueTraits
+from jmsclient_jvm.profiles.generic import GenericProfile
 from jmsclient_jvm.receivers import read_ahead
 from jmsclient_jvm.receivers.concurrent_read_ahead import ConcurrentReadAheadReceiver
 from jmsclient_jvm.receivers.read_ahead import ReadAheadReceiver
@@ -321,6 +322,20 @@ def test_one_quick_commit_does_not_prevent_the_prefetch(monkeypatch):
     monkeypatch.setattr(FakeSession, "commit", lambda session: provider.sleep(next(delays, 0.05)) or commit(session))
     Application(provider, "prefetch", 1).run(3, 1000)
     assert provider.prefetches
+
+
+def test_one_slow_commit_does_not_start_a_prefetch_for_slow_handlers(monkeypatch):
+    provider, commit, delays = prices(monkeypatch, 300), FakeSession.commit, iter([0.001] * 30 + [0.1])
+    monkeypatch.setattr(FakeSession, "commit", lambda session: provider.sleep(next(delays, 0.001)) or commit(session))
+    application = Application(provider, "prefetch", 1, window=10)
+    application.run(5, 10)
+    assert len(application.ran) > 31
+    assert not provider.prefetches
+
+
+@pytest.mark.parametrize(("getter", "is_fixed"), [("getRemoteURI", True), ("getConsumerWindowSize", False)])
+def test_only_qpid_jms_needs_a_fixed_prefetch(getter, is_fixed):
+    assert GenericProfile().needs_fixed_prefetch(SimpleNamespace(**{getter: lambda: None})) == is_fixed
 
 
 @each_concurrency

@@ -92,7 +92,7 @@ def test_long_batch_wait_ends_before_its_messages_are_released(
         with worker:
             backend.deliver(Q, ["alone"])
             throttle = worker.triggers[Q].pipeline._parts.admission.throttle
-            wait_until(lambda: throttle.wake_at)
+            wait_until(lambda: throttle.wake_at == pytest.approx(clock.monotonic() + (27 if hold_limit else 40), abs=1))
             clock.advance(28 if hold_limit else 41)
             wait_until(lambda: batches == [["alone"]])
     assert not {"idle", "hold_limit"} & {event.name for event in events}
