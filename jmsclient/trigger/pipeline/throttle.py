@@ -55,7 +55,7 @@ class Throttle:
         over.
         """
         buffered = self._intake.buffered
-        if not self.batch_wait or self._stop_flags.stopping:
+        if not self.batch_wait or self._stop_flags.stopping or self._stop_flags.winds_down:
             return free_slots
         if not self._intake.fills_batches:
             self._warn_of_ignored_wait()
@@ -67,7 +67,7 @@ class Throttle:
             self._batch_deadline = None
             return free_slots if buffered >= free_slots else buffered - buffered % self._full_batch_size
         if self._batch_deadline is None:
-            self._batch_deadline = now + min(self.batch_wait, max_wait)
+            self._batch_deadline = now + min(self.batch_wait, max_wait - self._intake.oldest_age)
         if now >= self._batch_deadline:
             return free_slots
         self.wake_at = self._batch_deadline

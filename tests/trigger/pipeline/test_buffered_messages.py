@@ -98,6 +98,24 @@ def test_long_batch_wait_ends_before_its_messages_are_released(
     assert not {"idle", "hold_limit"} & {event.name for event in events}
 
 
+@pytest.mark.rule("RA-15")
+def test_busy_handler_shortens_the_wait_for_a_batch_and_a_stop_ends_it(clock, with_manual_clock):
+    start, batches = clock.monotonic(), []
+    with ScriptedBackend(capabilities=Capabilities(drain="yes", reject="dead_letter", hold_limit=60)) as backend:
+        worker = with_manual_clock(Worker(backend.url))
+
+        @worker.trigger(Q, batch=2, batch_wait=600, prefetch=10)
+        def book(bodies: list[str]) -> None:
+            batches.append(bodies)
+            clock.advance(10)
+
+        backend.deliver(Q, ["a", "b", "alone"])
+        with worker:
+            throttle = worker.triggers[Q].pipeline._parts.admission.throttle
+            wait_until(lambda: worker.triggers[Q].counters["completed"] == 2 and throttle.wake_at == pytest.approx(start + 27))
+    assert batches == [["a", "b"], ["alone"]]
+
+
 @pytest.mark.rule("RA-9")
 def test_trigger_with_a_slow_handler_prefetches_few_messages() -> None:
     """A slow worker must not prefetch most of the queue while another worker is idle."""
