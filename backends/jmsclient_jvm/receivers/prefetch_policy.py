@@ -1,7 +1,7 @@
 """Decides when read ahead uses the Java client's prefetch, and with which size. It has no lock or clock, and calls no Java.
 
 After a crash, the broker counts prefetched messages as delivered. So the prefetch serves only a run of non-persistent messages that
-the application finishes quickly, and holds at most about one second's work. A change of its size needs a new connection.
+the application finishes quickly, and normally holds about one second's work. A change of its size needs a new connection.
 """
 
 from __future__ import annotations
