@@ -27,6 +27,7 @@ from jmsclient.history import contract, owner
 from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import _takes_transaction
 from jmsclient.trigger.execution.threads import DirectMode
+from jmsclient.trigger.state import refused_commits
 from jmsclient.worker import loops
 from jmsclient_embedded.queues.consumer import BrokerConsumer
 from tests.scenarios.simulation.event_loop import EventLoop
@@ -54,6 +55,16 @@ class LibraryFuture(Future):
     def result(self) -> Any:
         _wait([self])
         return super().result()
+
+
+class ProcessDict(dict):
+    """Replaces a module's dictionary that is read through `copy`, so that each simulated process sees only its own entries."""
+
+    def __setitem__(self, key, value):
+        super().__setitem__(key, (_scheduler.current.process, value))
+
+    def copy(self):
+        return {key: value for key, (process, value) in self.items() if process is _scheduler.current.process}
 
 
 def _wait(futures: Iterable[Future], timeout: float | None = None) -> None:
@@ -114,6 +125,7 @@ def _install() -> None:
     for subclass in threading.Thread.__subclasses__():
         if subclass.__module__.startswith("jmsclient"):
             subclass.__bases__ = (LibraryThread,)
+    refused_commits._committing = ProcessDict()
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
     loops.PING_INTERVAL = 10.0  # and so would pings
     DirectMode.__init__.__defaults__ = (_monotonic,)
