@@ -251,6 +251,7 @@ def message_that_returns_after_a_lost_commit_runs_again_in_order(stage):
         stage.send(*numbers(4))
         stage.disconnect()
         is_sent.set()
+        wait_until(lambda: has_proof, TIMEOUT)  # the cut would also break this thread's connection to the history
         wait_until(lambda: len(runs) + len(stage.parked()) >= 5, TIMEOUT, message=lambda: f"Ran {runs}")
         output = stage.texts(stage.output, 4 - len(stage.parked()))
     if not has_proof[0]:
