@@ -14,7 +14,7 @@ from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.worker.worker import config_of
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 Q = "queue:///orders"
 
@@ -99,12 +99,13 @@ def test_long_batch_wait_ends_before_its_messages_are_released(
 
 
 @pytest.mark.rule("RA-15")
-def test_busy_handler_shortens_the_wait_for_a_batch_and_a_stop_ends_it(clock, with_manual_clock):
+@pytest.mark.parametrize(("batch_wait", "due"), [(600, 27), (5, 15)])
+def test_only_the_hold_limit_counts_buffered_time_and_a_stop_ends_the_batch_wait(clock, with_manual_clock, batch_wait, due):
     start, batches = clock.monotonic(), []
     with ScriptedBackend(capabilities=Capabilities(drain="yes", reject="dead_letter", hold_limit=60)) as backend:
         worker = with_manual_clock(Worker(backend.url))
 
-        @worker.trigger(Q, batch=2, batch_wait=600, prefetch=10)
+        @worker.trigger(Q, batch=2, batch_wait=batch_wait, prefetch=10)
         def book(bodies: list[str]) -> None:
             batches.append(bodies)
             clock.advance(10)
@@ -112,8 +113,27 @@ def test_busy_handler_shortens_the_wait_for_a_batch_and_a_stop_ends_it(clock, wi
         backend.deliver(Q, ["a", "b", "alone"])
         with worker:
             throttle = worker.triggers[Q].pipeline._parts.admission.throttle
-            wait_until(lambda: worker.triggers[Q].counters["completed"] == 2 and throttle.wake_at == pytest.approx(start + 27))
+            wait_until(lambda: worker.triggers[Q].counters["completed"] == 2 and throttle.wake_at == pytest.approx(start + due))
     assert batches == [["a", "b"], ["alone"]]
+
+
+@pytest.mark.rule("RA-16")
+@pytest.mark.parametrize("is_taken", [False, True], ids=["counted_release", "read_ahead"])
+def test_stop_runs_a_partial_batch_that_cannot_be_released_freely(is_taken):
+    batches = []
+    capabilities = Capabilities(drain="yes", reject="dead_letter", take_on_arrival=is_taken, release_without_count=is_taken)
+    with ScriptedBackend(capabilities=capabilities) as backend:
+        worker = Worker(backend.url)
+
+        @worker.trigger(f"{Q}?readAheadAllowed=YES", name="t", non_persistent="read_ahead", batch=2, batch_wait=600)
+        def book(bodies: list[str]) -> None:
+            batches.append(bodies)
+
+        with worker:
+            backend.deliver(Q, ["alone"], persistent=not is_taken)
+            wait_until(lambda: worker.triggers["t"].pipeline._parts.admission.throttle.wake_at)
+            worker.stop(TIMEOUT)
+    assert batches == [["alone"]]
 
 
 @pytest.mark.rule("RA-9")
