@@ -89,6 +89,7 @@ LONG_RUNS = (
     "jvm/test_first_start.py::test_same_steps_*[openwire]",
     "jvm/test_providers.py::test_cli_commands_*",
     "jvm/test_providers.py::test_conformance_*[openwire]",
+    "jvm/test_providers.py::test_kills_and_restarts_*[openmq]",
     "jvm/test_providers.py::test_kills_and_restarts_*[openwire]",
     "jvm/test_providers.py::test_probe_*",
     "jvm/test_providers.py::test_worker_on_sqs_*",
@@ -108,6 +109,7 @@ LONG_RUNS = (
     "cli/test_installation.py::*",
     "examples/test_examples.py::test_bank_example_*",
     "examples/test_examples.py::test_java_producer_*",
+    "examples/test_fastapi_service.py::*",
     "examples/test_flask_shop.py::*",
     # Checks of the checks: planted faults, the benchmarks and the watchdog
     "scenarios/simulation/test_simulation.py::test_simulation_finds_planted_fault*",
