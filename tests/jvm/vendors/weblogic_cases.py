@@ -392,7 +392,8 @@ def test_program_exits_cleanly_while_java_threads_poll_members():
     program = """
 from tests.jvm.vendors.weblogic_cases import URL, connect, fill, invoicing, wait_until
 
-fill(connect(URL).create_session(), "Exit", "abc", 20)
+connection = connect(URL)  # the stand-in's broker ends with its last connection
+fill(connection.create_session(), "Exit", "abc", 20)
 worker, runs = invoicing("jms/Exit", concurrency=8)
 worker.start()
 wait_until(lambda: len(runs) == 60)
