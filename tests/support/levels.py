@@ -54,6 +54,7 @@ LONG_RUNS = (
     "cli/test_demo.py::test_every_departure_*",
     "contrib/test_django.py::*_after_kills_and_restarts",
     "examples/test_billing.py::*_despite_kills_*[aiomysql]",
+    "examples/test_cut_over.py::test_spring_service_moves_over_*",
     "history/sql/test_chaos.py::*",
     "history/test_chaos_*",
     "jvm/test_providers.py::test_demo_*",
