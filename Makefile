@@ -102,9 +102,13 @@ bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 chaos: $(STAMP)  ## run two chained triggers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL
 	$(BIN)/python -m tests.scenarios.chaos $(ARGS)
 
-simulate: SCHEDULES ?= 1000000
-simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one
+simulate: SCHEDULES ?= $(if $(AGAINST),2000,1000000)
+simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one, AGAINST=COMMIT compares
+ifneq ($(AGAINST),)
+	$(BIN)/python -m tests.scenarios.simulation.against '$(AGAINST)' $(if $(SEED),--seed $(SEED),--schedules $(SCHEDULES))
+else
 	$(BIN)/python -m tests.scenarios.simulation $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
+endif
 
 # The jar is committed, so that installing needs no compiler. Build it with JDK 17, because a test compares it with such a build.
 jar:  ## rebuild the JVM backend's reader.jar; needs a JDK
