@@ -8,11 +8,20 @@ import time
 from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from jmsclient.history import open_history
-from tests.scenarios.chaos.chain import TIMEOUT, Result, _records
+from tests.scenarios.chaos.chain import TIMEOUT, Result
 from tests.scenarios.chaos.java_program import GROUPS
 from tests.support.brokers.launching import die_with_parent, listening
+
+
+class OrderRecord(NamedTuple):
+    """The time at which a process sent, ran or read an order."""
+
+    number: int
+    at: float
+    process: int
 
 
 class JavaChain:
@@ -105,11 +114,15 @@ class JavaChain:
     def _log(self, role):
         return self._folder / f"{self._prefix}-{role}.runs"
 
+    def _records(self, role, kind):
+        rows = map(str.split, self._log(role).read_text().split("\n")[:-1])  # the last line may be incomplete
+        return [OrderRecord(int(number), float(at), int(process)) for recorded, number, at, process in rows if recorded == kind]
+
     def _numbers(self, role, kind):
-        return [number for recorded, number, _ in _records(self._log(role)) if recorded == kind]
+        return [record.number for record in self._records(role, kind)]
 
     def _times(self, kind):
-        return [at for recorded, _, at in _records(self._log("work")) if recorded == kind]
+        return [record.at for record in self._records("work", kind)]
 
     def _output(self):
         return "\n".join(log.read_text()[-3000:] for log in self._folder.glob(f"{self._prefix}-*.log"))

@@ -66,10 +66,10 @@ def read(url, history, queues, record):
 
 
 def main(role, url, history, path, *queues):
-    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
+    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(process)d %(message)s")
     log = os.open(path, os.O_WRONLY | os.O_APPEND)
     program = {"work": work, "send": send, "read": read}[role]
-    program(url, history, queues, lambda kind, number: os.write(log, f"{kind} {number} {time.time()}\n".encode()))
+    program(url, history, queues, lambda kind, number: os.write(log, f"{kind} {number} {time.time()} {os.getpid()}\n".encode()))
 
 
 if __name__ == "__main__":
