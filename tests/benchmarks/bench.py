@@ -18,6 +18,7 @@ import bench_amqp
 import bench_artemis
 import bench_artemis_untargeted
 import bench_backlog
+import bench_burst
 import bench_compact
 import bench_console
 import bench_durable
@@ -63,6 +64,7 @@ MODULES = (
     bench_aio,
     bench_artemis_untargeted,
     bench_jvm,
+    bench_burst,
     bench_spring,
 )
 
