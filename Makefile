@@ -30,13 +30,13 @@ BROKER ?=
 HISTORY ?=
 KEEP ?=
 
-# Extra arguments for pytest, the benchmarks or the chaos run, such as `make test ARGS="tests/trigger -x"`.
+# Extra arguments for pytest, the benchmarks, the chaos run or the soak run, such as `make test ARGS="tests/trigger -x"`.
 ARGS ?=
 
 # Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
 
-.PHONY: help setup demo acceptance test check lint docs pages bench chaos simulate jar support-jar format clean
+.PHONY: help setup demo acceptance test check lint docs pages bench chaos soak simulate jar support-jar format clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
@@ -101,6 +101,9 @@ bench: $(STAMP)  ## run the benchmarks, print speed ratios and write bench.jsonl
 
 chaos: $(STAMP)  ## run two chained triggers through failovers of RabbitMQ, Artemis, Redis and PostgreSQL
 	$(BIN)/python -m tests.scenarios.chaos $(ARGS)
+
+soak: $(STAMP)  ## run a service under live traffic, and look for losses and leaks: [ARGS="--minutes 30 --only openwire"]
+	$(BIN)/python -m tests.scenarios.soak $(ARGS)
 
 simulate: SCHEDULES ?= $(if $(AGAINST),2000,1000000)
 simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one, AGAINST=COMMIT compares

@@ -19,8 +19,7 @@ from jmsclient.history import open_history
 from jmsclient.message.envelope import decode
 from tests.scenarios.chaos.chain import TIMEOUT
 from tests.scenarios.chaos.scenes import running
-from tests.scenarios.soak import service
-from tests.scenarios.soak.traffic import ERROR_QUEUE, FEEDS, PACES, TICKS_PER_SECOND, cut_times
+from tests.scenarios.soak.traffic import ERROR_QUEUE, FEEDS, PACES, TICKS_PER_SECOND, WORKER_NAME, cut_times
 from tests.scenarios.soak.verdicts import MIN_SAMPLES, Ledger, growth_faults, message_faults, outcomes, repeats
 from tests.scenarios.soak.worker_process import SoakError, WorkerProcess
 from tests.support.brokers.artemis import Artemis
@@ -153,7 +152,7 @@ def soak(route, folder, rounds, cuts):
     with ExitStack() as stack:
         redis = RedisServer(folder / "redis", program=need("redis-server"))
         stack.callback(redis.stop)
-        history = stack.enter_context(open_history(redis.url, namespace=service.NAME))
+        history = stack.enter_context(open_history(redis.url, namespace=WORKER_NAME))
         history.trust()
         broker = stack.enter_context(running(ROUTES[route](folder / "broker")))
         sender_url = _url("amqp" if isinstance(broker, Artemis) else route, broker)  # AMQP saves a JVM

@@ -15,14 +15,13 @@ from pathlib import Path
 import psutil
 
 from jmsclient import Retry, Worker, WorkerOptions
-from tests.scenarios.soak.traffic import ERROR_QUEUE, ORDERS, PRICES, TELEMETRY
+from tests.scenarios.soak.traffic import ERROR_QUEUE, ORDERS, PRICES, TELEMETRY, WORKER_NAME
 
-NAME = "soak"
 READ_AHEAD = "?readAheadAllowed=YES&readAheadClosePolicy="
 
 
 def create_worker():
-    worker = Worker(name=NAME, options=WorkerOptions(request_timeout=60))
+    worker = Worker(name=WORKER_NAME, options=WorkerOptions(request_timeout=60))
     _declare(worker, PRICES, f"{READ_AHEAD}DELIVER_ALL", seconds=0, non_persistent="bypass", in_doubt="run")
     _declare(worker, TELEMETRY, f"{READ_AHEAD}DELIVER_CURRENT", seconds=0.002, non_persistent="bypass", concurrency=4)
     _declare(worker, ORDERS, "", seconds=0.05, id_from="body.id", concurrency=4)

@@ -7,6 +7,7 @@ TICKS_PER_SECOND = 4
 PACES = ("burst", *["steady"] * 5, *["light"] * 17, "burst", *["steady"] * 6)
 """The pace in each second of a round's traffic. The light traffic outlasts the idle timeout of a Java client's prefetch."""
 ERROR_QUEUE = "failed"
+WORKER_NAME = "soak"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
