@@ -13,7 +13,8 @@ from jpype import JChar, JClass, JInt
 
 import jmsclient
 from jmsclient import Delivery, Message, MessageFormatError, Worker
-from jmsclient.message import envelope
+from jmsclient.message import MessageKind, PlainContent, envelope
+from jmsclient_jvm.codec.content import OpaqueBody
 from jmsclient_jvm.codec.decoding import MessageDecoder
 from jmsclient_jvm.codec.encoding import encode_message
 
@@ -208,3 +209,17 @@ def test_dead_letter_of_wildcard_queue_names_the_queue_that_held_it(connection, 
         letter = session.create_consumer(f"{queue}_failed").receive(TIMEOUT)
     # Artemis copies the message to a queue that is named like the pattern.
     assert letter.properties["JMS_jmsclient_original_destination"] == f"queue:///{queue}.{'eu' if IS_CLASSIC else '%2A'}"
+
+
+def test_object_that_is_not_serialized_java_travels_as_marked_bytes(context, java):
+    sent = encode_message(context, java, PlainContent(kind=MessageKind.OBJECT, body=b"tea", type="order"))
+    sent.reset()
+    content, _ = MessageDecoder(context, "queue:///a").read(sent)
+    assert (content.kind, content.body(), content.type) == (MessageKind.OBJECT, b"tea", "order")
+
+
+def test_unreadable_message_of_another_vendor_is_refused(context, java):
+    body = OpaqueBody()
+    body.vendor = "another"
+    with pytest.raises(MessageFormatError, match="only to its own provider"):
+        encode_message(context, java, PlainContent(kind=MessageKind.MESSAGE, body=body))

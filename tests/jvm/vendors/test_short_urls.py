@@ -120,3 +120,14 @@ def test_other_backends_refuse_vendor_destinations(uri):
         for use in (session.create_consumer, lambda uri: session.create_producer(uri).send("x")):
             with pytest.raises(InvalidDestinationError, match="need a Java client"):
                 use(uri)
+
+
+def test_ibm_url_with_a_file_expands_to_its_location(tmp_path):
+    (file := tmp_path / ".bindings").touch()
+    assert parameters(f"ibmmq://?ccdt={file}")["set.CCDTURL"] == file.as_uri()
+    assert parameters(f"ibmmq:///QM?bindings={file}&factory=F") == {
+        "set.queueManager": "QM",
+        "jndi.java.naming.factory.initial": "com.sun.jndi.fscontext.RefFSContextFactory",
+        "jndi.java.naming.provider.url": f"file:{tmp_path.as_posix()}",
+        "factory": "F",
+    }
