@@ -46,18 +46,11 @@ def set_property(bean: Any, name: str, text: str) -> None:
     if dot and (getter := methods.get(f"get{first.lower()}")):
         set_property(getattr(bean, getter)(), rest, text)
         return
-    setters = {
-        str(method.getParameterTypes()[0].getSimpleName()).lower(): getattr(bean, str(method.getName()))
-        for method in bean.getClass().getMethods()
-        if str(method.getName()).lower() == f"set{name.lower()}" and method.getParameterCount() == 1
-    }
-    if not setters and "setproperty" in methods:
-        setters["string"] = lambda value: bean.setProperty(name, value)
+    setters = _setters_by_type(bean, name)
     if not setters:
-        similar = get_close_matches(f"set{name.lower()}", [method for method in methods if method.startswith("set")], 1)
-        advice = f"did you mean {methods[similar[0]][3:]}?" if similar else "see the setters in the vendor's documentation"
-        advice += "; artemis:// needs a client from 2.19.1" if name == "brokerURL" else ""
-        raise ConfigurationError(f"{owner} has no property {name!r}; {advice}")
+        if "setproperty" not in methods:
+            raise ConfigurationError(f"{owner} has no property {name!r}; {_unknown_property_advice(name, methods)}")
+        setters["string"] = lambda value: bean.setProperty(name, value)
     if "string" in setters and text.lower() not in ("true", "false", "yes", "no"):
         setters.pop("boolean", None)  # if the setter also takes text, a value such as `1` may not mean a boolean
     problem = "cannot be set from text; build the factory in Python and give factory=module:function"
@@ -72,3 +65,21 @@ def set_property(bean: Any, name: str, text: str) -> None:
             else:
                 return
     raise ConfigurationError(f"property {name!r} of {owner} {problem}")
+
+
+def _setters_by_type(bean: Any, name: str) -> dict[str, Callable[[Any], object]]:
+    """Return the overloads of a property's setter, keyed like `_CONVERTERS`."""
+    return {
+        str(method.getParameterTypes()[0].getSimpleName()).lower(): getattr(bean, str(method.getName()))
+        for method in bean.getClass().getMethods()
+        if str(method.getName()).lower() == f"set{name.lower()}" and method.getParameterCount() == 1
+    }
+
+
+def _unknown_property_advice(name: str, methods: dict[str, str]) -> str:
+    """Suggest a similar property. `methods` has the bean's method names, keyed by their lowercase forms."""
+    similar = get_close_matches(f"set{name.lower()}", [method for method in methods if method.startswith("set")], 1)
+    advice = f"did you mean {methods[similar[0]][3:]}?" if similar else "see the setters in the vendor's documentation"
+    if name == "brokerURL":
+        advice += "; artemis:// needs a client from 2.19.1"
+    return advice

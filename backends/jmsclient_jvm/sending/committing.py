@@ -127,17 +127,28 @@ class CommittingSender(JvmSender):
 
     def _ends_wait(self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None) -> bool:
         """Check a slow attempt. Return True if it was cancelled, and raise if the caller gives up on its only message."""
-        seconds, slot, congestion = time.monotonic() - attempt.progressed_at, attempt.slot, self._context.congestion
+        idle_seconds = time.monotonic() - attempt.progressed_at
         if attempt.state is COMMITTING:
-            if self._context.clock.remaining(deadline) == 0 and seconds >= (confirm_timeout or 0):
+            if self._context.clock.remaining(deadline) == 0 and idle_seconds >= (confirm_timeout or 0):
                 raise RequestTimeoutError(f"the broker did not answer in time: sending to {self._name}")
             return False
         attempt.is_cut_short = self._is_late
-        gives_up = self._gives_up(None if attempt.sent and seconds < BLOCKED_AFTER else deadline, attempt.progressed_at)
+        is_progressing = attempt.sent and idle_seconds < BLOCKED_AFTER
+        gives_up = self._gives_up(None if is_progressing else deadline, attempt.progressed_at)
         if not attempt.is_started:
-            return (gives_up or slot.is_detached) and attempt.stop()
-        if not (gives_up or (seconds >= BLOCKED_AFTER and slot.is_sending)):
-            return False
+            return (gives_up or attempt.slot.is_detached) and attempt.stop()
+        is_blocked = idle_seconds >= BLOCKED_AFTER and attempt.slot.is_sending
+        if gives_up or is_blocked:
+            return self._set_aside(attempt, gives_up=gives_up)
+        return False
+
+    def _set_aside(self, attempt: SendAttempt, *, gives_up: bool) -> bool:
+        """Detach a started attempt's slot, so that it holds up no other send. Return True if the attempt was cancelled.
+
+        A batch is cancelled, to be sent in smaller parts. A single message keeps waiting, so that a retry can resume it.
+        """
+        slot = attempt.slot
+        congestion = self._context.congestion
         if not slot.is_detached:
             congestion.blocked[attempt] = self._destination.route
             attempt.detach(congestion.blocked.pop)
