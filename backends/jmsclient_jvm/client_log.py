@@ -28,7 +28,8 @@ def hide_in_log(owner: object, secrets: Collection[str]) -> None:
 
 def forward_client_log() -> Any:
     """Replace Java's console log, and return the Java handler. Return None if the user has configured java.util.logging."""
-    system, java_logging = jpype.JClass("java.lang.System"), jpype.JPackage("java.util.logging")
+    system = jpype.JClass("java.lang.System")
+    java_logging = jpype.JPackage("java.util.logging")
     if any(system.getProperty(f"java.util.logging.config.{source}") for source in ("file", "class")):
         return None
     root = java_logging.Logger.getLogger("")

@@ -75,7 +75,8 @@ class QueueDepths:
 
     def _count(self, queue: Destination) -> DestinationStatistics:
         limit = min(MAX_MESSAGES, self._transport.capabilities.browse_limit or MAX_MESSAGES)
-        deadline, counter = self._clock.deadline(QUERY_TIMEOUT), _MessageCounter(self._clock, limit)
+        deadline = self._clock.deadline(QUERY_TIMEOUT)
+        counter = _MessageCounter(self._clock, limit)
         session = self._transport.open_session(transacted=False, deadline=deadline)
         try:
             receiver = session.open_receiver(ReceiverSpec(destination=queue, kind="browse"), counter, deadline)

@@ -168,7 +168,8 @@ def _transactions(experiment: _Experiment) -> Result:
 
 def _browse(experiment: _Experiment) -> Result:
     experiment.send("a", "b")
-    browsed, remaining = len(experiment.receive(2, kind="browse")), len(experiment.consume_rest())
+    browsed = len(experiment.receive(2, kind="browse"))
+    remaining = len(experiment.consume_rest())
     return browsed == remaining == 2, f"{browsed} of 2 shown, {remaining} left"
 
 
@@ -194,7 +195,8 @@ _CHECKS: tuple[tuple[str, str, Callable[[_Experiment], Result]], ...] = (
 def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
     """Run all checks. Raises the errors of `Backend.connect`, and ConfigurationError if there is no queue to use."""
     transport = JvmTransport(endpoint, _Inbox(), endpoint.clock.deadline(REQUEST_TIMEOUT))
-    findings, leftovers = [], []
+    findings = []
+    leftovers = []
     try:
         queue = _choose_queue(transport, request.queue, endpoint.clock.deadline(REQUEST_TIMEOUT))
         for name, question, check in _CHECKS:
@@ -203,7 +205,8 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
             try:
                 measured, observation = check(experiment)
             except JmsClientError as error:
-                measured, observation = False, str(error)
+                measured = False
+                observation = str(error)
             try:
                 experiment.consume_rest()
             except JmsClientError:

@@ -43,7 +43,8 @@ def listing_missing_requirements(endpoint: Endpoint) -> Iterator[None]:
 
 def find_jvm_library() -> str:
     """Find the JVM's library under JAVA_HOME, or else through the `java` on the PATH, or else in JPype's default locations."""
-    java_home, java_executable = os.environ.get("JAVA_HOME"), shutil.which("java")
+    java_home = os.environ.get("JAVA_HOME")
+    java_executable = shutil.which("java")
     if home := java_home or (java_executable and Path(java_executable).resolve().parents[1]):
         for name in ("lib/server/libjvm.so", "lib/server/libjvm.dylib", "bin/server/jvm.dll"):
             if Path(home, name).exists():
@@ -83,7 +84,8 @@ def _runtime_problems() -> Iterator[str]:
 
 
 def _classpath_problems(endpoint: Endpoint) -> Iterator[str]:
-    entries, client = split_classpath(classpath_text(endpoint.parameters)), find_client(endpoint.scheme)
+    entries = split_classpath(classpath_text(endpoint.parameters))
+    client = find_client(endpoint.scheme)
     paths: list[str] = []
     unmatched = []
     for entry in entries:

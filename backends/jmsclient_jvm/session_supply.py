@@ -100,7 +100,8 @@ class SessionSupply:
         before they can finish and free their own sessions. Raises ResourceAllocationError at the limit, or a Java exception.
         """
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
-        deadline, is_freeing_capacity = time.monotonic() + WAIT_TIMEOUT, True
+        deadline = time.monotonic() + WAIT_TIMEOUT
+        is_freeing_capacity = True
         try:
             while True:
                 keeps_reserve = time.monotonic() < reserved_until

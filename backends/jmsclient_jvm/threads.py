@@ -30,7 +30,8 @@ class JavaThread(threading.Thread):
 
 
 def _stop_all() -> None:
-    start, timeout = time.monotonic(), EXIT_TIMEOUT
+    start = time.monotonic()
+    timeout = EXIT_TIMEOUT
     while time.monotonic() < start + timeout:
         threads = [thread for thread in threading.enumerate() if isinstance(thread, JavaThread)]
         if not threads:

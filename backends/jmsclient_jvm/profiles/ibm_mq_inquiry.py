@@ -63,7 +63,8 @@ def _connect(*arguments: Any) -> Any:
 
 def _connection_arguments(factory: Any, endpoint: Endpoint, constants: Any) -> Iterator[tuple[Any, ...]]:
     """Yield the arguments of MQQueueManager for each address that the factory names."""
-    name, is_client = factory.getQueueManager(), factory.getTransportType() != 0
+    name = factory.getQueueManager()
+    is_client = factory.getTransportType() != 0
     shared = {
         constants.TRANSPORT_PROPERTY: constants.TRANSPORT_MQSERIES_CLIENT if is_client else constants.TRANSPORT_MQSERIES_BINDINGS,
         constants.USER_ID_PROPERTY: endpoint.username or ("" if endpoint.password else None),  # empty for a token

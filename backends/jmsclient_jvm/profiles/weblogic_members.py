@@ -143,7 +143,8 @@ class MemberConsumers:
         Skip a member that is paused or cannot be opened, unless all fail. Raise any other error of a receive, because the session
         may now hold a message that a commit would lose.
         """
-        sources, errors = self._sources(), {}
+        sources = self._sources()
+        errors = {}
         for name, source in sources:
             try:
                 if name not in self._consumers:
@@ -197,7 +198,8 @@ class MemberConsumers:
 
     def _report(self, name: str, error: Any) -> None:
         self._members.failing.add(name)
-        queue, reason = self._members.name, describe(error, self._members.secrets)
+        queue = self._members.name
+        reason = describe(error, self._members.secrets)
         text = f"member {name} of the distributed queue {queue} fails, so its messages wait; check its server: {reason}"
         emit("jvm", "queue_member_failed", text, level=logging.WARNING, destination=queue, member=name)
 

@@ -36,9 +36,11 @@ class CommittingSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        messages, deadline = list(messages), self._deadline(room_deadline, confirm_timeout)
+        messages = list(messages)
+        deadline = self._deadline(room_deadline, confirm_timeout)
         receipts: list[Receipt] = []
-        attempt, waiting_since = None, time.monotonic()
+        attempt = None
+        waiting_since = time.monotonic()
         try:
             while len(receipts) < len(messages):
                 attempt = self._begin(messages[len(receipts) :])
@@ -69,7 +71,8 @@ class CommittingSender(JvmSender):
 
     def _begin(self, messages: Sequence[PlainContent]) -> SendAttempt | None:
         """Start or resume the next attempt. Return None while the destination blocks one that its caller no longer waits for."""
-        congestion, route = self._context.congestion, self._destination.route
+        congestion = self._context.congestion
+        route = self._destination.route
         if congestion.blocked:
             blocked: list[SendAttempt] = [attempt for attempt, name in congestion.blocked.copy().items() if name == route]
             if resumed := next((attempt for attempt in blocked if attempt.resume(messages[0])), None):
@@ -95,7 +98,9 @@ class CommittingSender(JvmSender):
         self, attempt: SendAttempt, deadline: float | None, confirm_timeout: float | None, *, is_partial: bool
     ) -> WaitSteps[list[Receipt]]:
         """Return the attempt's receipts, or none if its messages are unsent and may be tried again at once."""
-        context, count, was_synchronous = self._context, len(attempt.messages), self._context.refusals.are_expected
+        context = self._context
+        count = len(attempt.messages)
+        was_synchronous = self._context.refusals.are_expected
         try:
             while not (yield from as_steps(attempt.future.wait_until, context.clock.deadline(CHECK_INTERVAL))):
                 if self._ends_wait(attempt, deadline, confirm_timeout):

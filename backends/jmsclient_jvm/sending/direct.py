@@ -50,11 +50,11 @@ class DirectSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        clock, slot, progress = self._context.clock, self._producer.slot, _SendProgress(messages)
-        deadline, caller_decides = (
-            self._deadline(room_deadline, confirm_timeout),
-            slot.is_transacted and self._session.keeps_waiting,
-        )
+        clock = self._context.clock
+        slot = self._producer.slot
+        progress = _SendProgress(messages)
+        deadline = self._deadline(room_deadline, confirm_timeout)
+        caller_decides = slot.is_transacted and self._session.keeps_waiting
         future = slot.executor.submit(partial(self._send_each, progress))
         try:
             while not (yield from as_steps(future.wait_until, clock.deadline(CHECK_INTERVAL))):
@@ -83,7 +83,8 @@ class DirectSender(JvmSender):
             producer.ensure_open()
             self._context.refusals.check(producer.java_name)
             for count, content in enumerate(progress.messages, 1):
-                send, work = producer.prepare([content]), producer.slot.work
+                send = producer.prepare([content])
+                work = producer.slot.work
                 progress.mark_attempted(count)
                 had_sends = work.has_sends
                 try:

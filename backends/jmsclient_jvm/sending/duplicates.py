@@ -22,7 +22,8 @@ _unconfirmed: LRUCache[tuple[str, object], Counter[int]] = LRUCache(maxsize=100_
 
 def before_repeated_id(messages: Sequence[PlainContent]) -> Sequence[PlainContent]:
     """End a transaction before the message or group that repeats an id, because Artemis learns an id only at the commit."""
-    ids, start = set[object](), 0
+    ids = set[object]()
+    start = 0
     while start < len(messages):
         end = group_end(messages, start + 1)
         own = {content.properties().get(DUPLICATE_ID) for content in messages[start:end]} - {None}
@@ -49,7 +50,8 @@ def record_commit(destination: Destination, messages: Sequence[PlainContent], *,
 
 def log_drop(destination: Destination, content: PlainContent) -> None:
     """Warn of a dropped message, unless it repeats one whose commit was not confirmed."""
-    duplicate_id, body = content.properties().get(DUPLICATE_ID), hash(repr(content.body()))
+    duplicate_id = content.properties().get(DUPLICATE_ID)
+    body = hash(repr(content.body()))
     with _lock:
         if is_repeat := (bodies := _unconfirmed.get((destination.route, duplicate_id), Counter[int]()))[body] > 0:
             bodies[body] -= 1

@@ -32,7 +32,8 @@ def pop_tls_settings(parameters: dict[str, str], *, is_implied: bool = False) ->
     With `is_implied`, another parameter has already turned TLS on.
     """
     values = {name: parameters.pop(name) for name in ("tls", *_DETAILS) if name in parameters}
-    parsed, details = UrlParameters(values, hide_values=True), [name for name in _DETAILS if name in values]
+    parsed = UrlParameters(values, hide_values=True)
+    details = [name for name in _DETAILS if name in values]
     if not parsed.boolean("tls", default=False) and not is_implied:
         if details:
             raise ConfigurationError(f"{details[0]} is for TLS; add tls=yes, or leave it out")

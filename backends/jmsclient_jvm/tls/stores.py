@@ -72,7 +72,8 @@ def _empty_store() -> Any:
 
 
 def _trust_store(path: str) -> Any:
-    store, certificates = _empty_store(), _certificates("ca_file", path)
+    store = _empty_store()
+    certificates = _certificates("ca_file", path)
     # Leave out expired certificates, because Java does not check the dates of those that it trusts.
     for number, certificate in enumerate(certificates):
         with suppress(jpype.JException):
@@ -116,7 +117,8 @@ def _private_key(path: str, password: str | None, public_key: bytes) -> Any:
         from cryptography.hazmat.primitives import serialization
     except ImportError:
         raise ConfigurationError("cert_file needs the package cryptography; run `pip install 'jmsclient[jvm]'`") from None
-    data, der = _read("key_file", path), serialization.Encoding.DER
+    data = _read("key_file", path)
+    der = serialization.Encoding.DER
     try:
         key = serialization.load_pem_private_key(data, password.encode() if password and b"ENCRYPTED" in data else None)
     except TypeError:
