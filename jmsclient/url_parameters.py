@@ -39,7 +39,8 @@ def parse_integer(text: str) -> int | None:
 
 def parse_keyword(text: str, keywords: Iterable[str]) -> str | None:
     """Return the keyword that matches `text`, ignoring case, or None. A keyword such as `no` also matches `false` and `0`."""
-    word, boolean = text.strip().lower(), parse_boolean(text)
+    word = text.strip().lower()
+    boolean = parse_boolean(text)
     return next((key for key in keywords if key.lower() == word or (boolean is not None and parse_boolean(key) is boolean)), None)
 
 

@@ -226,7 +226,8 @@ class Connection:
     ) -> Message:
         self._calls.check_loop()
         timeout = check_seconds("timeout", timeout, minimum=0.001)
-        target, loop = parse_destination(destination), self._calls.loop
+        target = parse_destination(destination)
+        loop = self._calls.loop
         reply: asyncio.Future[Message] = loop.create_future()
         try:
             async with asyncio.timeout(timeout):

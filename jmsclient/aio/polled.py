@@ -88,7 +88,8 @@ class PolledReader(ConsumerReader):
         Return None if the caller must use `settle_slot` and `poll` instead. On the embedded broker, this fast path raises the rate
         of `async for` from 0.65 to 0.8 times the rate of a synchronous `for`.
         """
-        feed, previous = self.feed, slot.arrival
+        feed = self.feed
+        previous = slot.arrival
         if previous is None or slot.interrupted or feed.batcher is not None or feed.pending is not None or feed.closing:
             return None
         if not previous.settled:

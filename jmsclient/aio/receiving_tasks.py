@@ -71,7 +71,8 @@ class ReceivingTasks:
 
     async def _acknowledge_current(self, message: Message) -> None:
         """Implement `message.acknowledge()` in an AUTO or DUPS_OK loop."""
-        reader, arrival = self._reader, message.arrival
+        reader = self._reader
+        arrival = message.arrival
         self._session.calls.check_loop()
         await self._session.wait_until_resumed()
         slot = next((slot for slot in reader.slots.values() if slot.arrival is arrival), None)
@@ -112,7 +113,8 @@ class ReceivingTasks:
         A message that another task's loop is still processing is left to the session. The settled messages are redelivered if an
         exception caused the close: it is leaving an `async with` block (`failed`), or it led to a `finally` or `except` block.
         """
-        reader, closing_task = self._reader, asyncio.current_task()
+        reader = self._reader
+        closing_task = asyncio.current_task()
         reader.feed.mark_closing()
         for task, slot in tuple(reader.slots.items()):
             if slot.arrival is not None and slot.looping and task is not closing_task and not task.done():

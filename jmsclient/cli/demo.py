@@ -202,7 +202,8 @@ def run_until_finished(
                     continue
                 size = (folder / "journal.jsonl").stat().st_size
                 if quiet_since is None or size != journal_size:
-                    quiet_since, journal_size = time.monotonic(), size
+                    quiet_since = time.monotonic()
+                    journal_size = size
                 elif time.monotonic() - quiet_since > 1.5:
                     break
                 time.sleep(0.05)

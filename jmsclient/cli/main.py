@@ -19,7 +19,10 @@ from jmsclient.system.signals import obey_signals_as_pid_1
 from jmsclient.system.stream_guard import StreamGuard
 from jmsclient.system.streams import use_utf8_output
 
-DONE, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130
+DONE = 0
+FAILED = 1
+USAGE = 2
+INTERRUPTED = 130
 
 COMMANDS = {
     "run": "jmsclient.cli.run:run",

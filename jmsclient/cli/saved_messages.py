@@ -94,7 +94,9 @@ def _agrees(value: Any, exact: Any, warn: Callable[[str], None]) -> bool:
 
 
 def _from_readable_fields(record: dict[str, Any]) -> PlainContent:
-    kind, body, persistent = MessageKind[record["kind"]], record["body"], record.get("persistent", True)
+    kind = MessageKind[record["kind"]]
+    body = record["body"]
+    persistent = record.get("persistent", True)
     if not isinstance(persistent, bool) or not isinstance(record["message_id"], str | None):
         raise TypeError("persistent must be true or false, and message_id must be a string")
     if kind is not MessageKind.TEXT:

@@ -89,7 +89,8 @@ def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
     """
     file.seek(0)
     lines = _non_blank_lines(file)
-    first_line, is_single_line = next(lines, ""), next(lines, None) is None
+    first_line = next(lines, "")
+    is_single_line = next(lines, None) is None
     if not first_line.startswith("["):
         return None
     try:
@@ -114,7 +115,9 @@ def _split_array(text: str) -> list[str]:
 
 def _split_values(text: str) -> list[str]:
     """Return the text of each JSON value in a sequence that white space or commas separate. Raises ValueError."""
-    items, decoder, end = [], json.JSONDecoder(), 0
+    items = []
+    decoder = json.JSONDecoder()
+    end = 0
     while value := _VALUE_START.search(text, end):
         _, end = decoder.raw_decode(text, value.start())
         items.append(text[value.start() : end])
@@ -135,7 +138,8 @@ def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], M], *, all
 
 
 def _send(send_batch: BatchSender[M], messages: Iterator[tuple[int, M]], unit: str, total: int, batch_size: int) -> None:
-    sent, reported_at = 0, time.monotonic()
+    sent = 0
+    reported_at = time.monotonic()
     while messages_by_line := dict(islice(messages, batch_size)):
         try:
             echo(*send_batch(list(messages_by_line.values())))

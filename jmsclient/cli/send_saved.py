@@ -22,8 +22,11 @@ from jmsclient.transport.origin import unproven_properties
 
 def send_saved(path: str, url: str, destination: Destination, reply_to: str | None, batch_size: int) -> None:
     """Validate the whole file, then send it in order. `reply_to`, if given, replaces each message's own."""
-    resolve, warn_once, ids = DestinationSettings.read().resolve, cache(warn), MessageIds()
-    target, reply_route = resolve(destination), None if reply_to is None else resolve(parse_destination(reply_to)).route
+    resolve = DestinationSettings.read().resolve
+    warn_once = cache(warn)
+    ids = MessageIds()
+    target = resolve(destination)
+    reply_route = None if reply_to is None else resolve(parse_destination(reply_to)).route
 
     def parse(text: str) -> PlainContent:
         saved = read_record(text, warn_once)

@@ -14,9 +14,11 @@ def suggest(words: str, *options: str) -> str:
 
     Secrets in URLs are hidden. Values from the environment or the settings file are left out, because they apply again.
     """
-    context, arguments = click.get_current_context(), [words]
+    context = click.get_current_context()
+    arguments = [words]
     for option in context.command.params:
-        flag, name = option.opts[0], str(option.name)
+        flag = option.opts[0]
+        name = str(option.name)
         if flag.removeprefix("--") in options and context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
             value = str(context.params[name])
             arguments += [flag, quote_argument(redact(value) if option.metavar == "URL" else value, name.upper())]

@@ -35,7 +35,8 @@ _DESTINATION_COLUMNS = {
 
 def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     """Render the overview. `stale` dims it and adds a warning that the console has stopped responding."""
-    now, time_of_day = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
+    now = overview["at"]
+    time_of_day = time.strftime("%H:%M:%S", time.localtime(overview["at"]))
     triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")
     view = Group(
         Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {time_of_day}"), "dim")),

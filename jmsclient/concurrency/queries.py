@@ -74,7 +74,8 @@ class CachedQuery(Generic[T]):
     def refresh(self) -> QueryRun[T]:
         """Start the query if the result is out of date, and return the latest run without waiting."""
         with self._lock:
-            now, run = monotonic(), self._latest
+            now = monotonic()
+            run = self._latest
             if run is None or (run.future.done() and (self._expired or now - run.started >= self.max_age)):
                 self._expired = False
                 run = self._latest = QueryRun(start_query(self._query, self._thread_name), now)

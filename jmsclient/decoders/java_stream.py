@@ -63,7 +63,8 @@ def _read(message: Message, is_skipped: Callable[[str], bool], *, lenient: bool 
     if len(data) > MAX_STREAM_BYTES:
         raise MessageLimitError(f"the Java object has more than {MAX_STREAM_BYTES >> 20} MiB")
     budget = ValueBudget(MAX_VALUES * _PARSER_STEPS_PER_VALUE)
-    stream, transformer = _LimitedStream(data, budget), _Transformer(budget)
+    stream = _LimitedStream(data, budget)
+    transformer = _Transformer(budget)
     try:
         (root,) = JavaStreamParser(stream, [transformer]).run()
         return JavaValues(is_skipped, lenient=lenient).convert(root)
@@ -117,7 +118,8 @@ class _Transformer(ObjectTransformer):
         """Return an instance if javaobj is to read a custom format without expecting fields, so that it can be skipped."""
         if description.name is None:
             raise unreadable("java.lang.reflect.Proxy")
-        custom_class, has_primitives = None, False
+        custom_class = None
+        has_primitives = False
         while description is not None:
             self._budget.spend(1)
             if has_custom_format(description):

@@ -75,7 +75,8 @@ class JavaPlan(FieldPlan):
             self._guessed(hint)
             return value
         hint = next(iter(members), Any)
-        fields, arguments = self._fields(hint), [argument for argument in get_args(hint) if argument is not ...] or [Any]
+        fields = self._fields(hint)
+        arguments = [argument for argument in get_args(hint) if argument is not ...] or [Any]
         if is_from_library(hint, "pydantic", "RootModel"):
             return self._build_members(fields["root"], value, model)
         other = Any if fields else arguments[-1]

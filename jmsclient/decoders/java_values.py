@@ -168,7 +168,8 @@ class JavaValues:
                 if not fields["isTimeSet"]:
                     raise skippable(name, "has no valid time")
                 self._budget.spend(sum(1 + len(part) for part in fields["zone"].field_data.values()) // 32)
-                zone, moment = _fields_of(fields["zone"]), EPOCH + timedelta(milliseconds=fields["time"])
+                zone = _fields_of(fields["zone"])
+                moment = EPOCH + timedelta(milliseconds=fields["time"])
                 return in_zone(
                     moment.astimezone(timezone(timedelta(milliseconds=zone.get("rawOffset", 0)))), self.convert(zone["ID"])
                 )

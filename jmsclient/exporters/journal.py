@@ -28,7 +28,9 @@ from jmsclient.system.files import open_for_append, warn_if_world_accessible
 FLUSH_INTERVAL = 0.005
 """The seconds for which events are batched before they are written."""
 MAX_PENDING_EVENTS = 100_000
-OPENED, CLOSED, DROPPED = "journal_opened", "journal_closed", "journal_dropped"
+OPENED = "journal_opened"
+CLOSED = "journal_closed"
+DROPPED = "journal_dropped"
 
 
 class Journal:

@@ -179,8 +179,10 @@ class OpenTelemetryExporter:
             unit = "s" if name == "age" else "{message}"
             meter.create_observable_gauge(f"jmsclient.outbox.{name}", [partial(observe_values, outboxes, name)], unit, description)
         for name in BUFFER_COUNTERS:
-            metric, callbacks = f"jmsclient.buffer.{name}", [partial(observe_values, buffers, name)]
-            unit, description = "By" if name.endswith("_bytes") else "1", BUFFER_DESCRIPTIONS[name]
+            metric = f"jmsclient.buffer.{name}"
+            callbacks = [partial(observe_values, buffers, name)]
+            unit = "By" if name.endswith("_bytes") else "1"
+            description = BUFFER_DESCRIPTIONS[name]
             if name in GAUGE_NAMES:
                 meter.create_observable_gauge(metric, callbacks=callbacks, unit=unit, description=description)
             else:

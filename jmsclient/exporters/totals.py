@@ -112,7 +112,8 @@ def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]
         for kind, standstill in trigger.standstills.items()
     }
     for name, relay in list(getattr(worker, "relays", {}).items()):
-        by_trigger_and_kind[name, "outbox"], by_trigger_and_kind[name, "relay"] = relay.store_standstill, relay.send_standstill
+        by_trigger_and_kind[name, "outbox"] = relay.store_standstill
+        by_trigger_and_kind[name, "relay"] = relay.send_standstill
     return by_trigger_and_kind
 
 

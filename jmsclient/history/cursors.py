@@ -50,7 +50,8 @@ def resume_listing(messages: Sequence[ParkedMessage], after: str) -> Iterator[Pa
 
     If that message has gone, only ages tell where it was. Messages of nearly its age are then repeated rather than skipped.
     """
-    start, now = Place.parse(after), time.time()
+    start = Place.parse(after)
+    now = time.time()
     places = [Place(now - message.age, message.trigger, message.source, message.id) for message in messages]
     first = next((number for number, place in enumerate(places, 1) if after and place[1:] == start[1:]), 0)
     for place, message in zip(places[first:], messages[first:], strict=True):

@@ -81,7 +81,8 @@ class MemoryOutbox(OutboxStore):
 
     def triggers(self) -> list[str]:
         with self._lock:
-            queues, delayed = list(self._queues), list(self._delayed)
+            queues = list(self._queues)
+            delayed = list(self._delayed)
         return sorted({queue.trigger for queue in queues}.union(delayed))
 
     def in_use(self, triggers: Collection[str]) -> list[str]:
@@ -97,7 +98,8 @@ class MemoryOutbox(OutboxStore):
             return self._take(queue, owner, lease)
 
     def _take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
-        state, now = self._queues.get(queue, _Queue()), self._clock.monotonic()
+        state = self._queues.get(queue, _Queue())
+        now = self._clock.monotonic()
         if state.owner not in (None, owner) and state.lease_until > now:
             return None
         state.owner, state.lease_until = owner, now + lease
@@ -132,7 +134,8 @@ class MemoryOutbox(OutboxStore):
             return self._backlog(trigger)
 
     def _backlog(self, trigger: str) -> list[OutboxBacklog]:
-        now, backlogs = self._clock.monotonic(), []
+        now = self._clock.monotonic()
+        backlogs = []
         for queue, state in self._queues.items():
             if queue.trigger == trigger:
                 state.sort()
@@ -188,7 +191,8 @@ class MemoryOutbox(OutboxStore):
         for trigger, heap in list(self._delayed.items()):
             kept = [item for item in heap if not (search.text in item[2].envelope and search.matches(item[2].envelope))]
             if len(kept) < len(heap):
-                heap[:], cancelled = kept, True
+                heap[:] = kept
+                cancelled = True
                 heapq.heapify(heap)
             if not heap:
                 del self._delayed[trigger]
@@ -206,7 +210,8 @@ class MemoryOutbox(OutboxStore):
             return self._release_due(trigger, now)
 
     def _release_due(self, trigger: str, now: float) -> int:
-        heap, released = self._delayed.get(trigger, []), 0
+        heap = self._delayed.get(trigger, [])
+        released = 0
         while heap and heap[0][0] <= now and released < BATCH_MESSAGES:
             self._enqueue(trigger, heapq.heappop(heap)[2])
             released += 1

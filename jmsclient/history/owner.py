@@ -37,7 +37,8 @@ def is_dead(owner: str | None) -> bool:
 @lru_cache(maxsize=1)
 def _process_name(pid: int) -> str:
     """Build the owner name. The result is cached, so a process keeps its name if the host is renamed."""
-    started, scope = start_time(pid), pid_scope(pid)
+    started = start_time(pid)
+    scope = pid_scope(pid)
     return f"{socket.gethostname()}:{pid}" + (f"/{scope}.{started}" if started and scope else "")
 
 

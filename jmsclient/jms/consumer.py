@@ -74,7 +74,9 @@ class MessageConsumer:
         """
         # This code is inlined for speed. Using the reader or `SessionGuard.run` would add function calls to every receive.
         timeout = checked_timeout(timeout)
-        feed, guard, reader = self._feed, self._guard, self._reader
+        feed = self._feed
+        guard = self._guard
+        reader = self._reader
         thread_id = get_ident()
         if feed.closed or feed.closing:
             raise feed.closed_error()

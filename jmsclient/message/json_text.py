@@ -115,7 +115,8 @@ def _exceeded_limit(parts: Iterable[str]) -> str | None:
 
 
 def _outside_strings(text: str) -> Iterator[str]:
-    text, in_string = text.replace("\\\\", "").replace('\\"', ""), 0
+    text = text.replace("\\\\", "").replace('\\"', "")
+    in_string = 0
     for start in range(0, len(text), _CHUNK_SIZE):
         pieces = text[start : start + _CHUNK_SIZE].split('"')
         yield "".join(pieces[in_string::2])

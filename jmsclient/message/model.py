@@ -67,7 +67,9 @@ _State = tuple[dict[str, Any] | None, dict[str, Any]]
 _NOT_DECODED: Any = ...  # keeps its identity when it is pickled
 _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
-_SHARED, _BODY, _PROPERTIES = 1, 2, 4
+_SHARED = 1
+_BODY = 2
+_PROPERTIES = 4
 _RECEIVED = _SHARED | _BODY | _PROPERTIES
 _DROPS_ORIGIN = 8  # shares the slot of those flags, which saves an assignment per message
 _JSON_START = frozenset("{[ \t\r\n\ufeff")

@@ -53,7 +53,8 @@ def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
     def header(name: str, default: Any = None) -> Any:
         return _read_or_default(lambda: content.header(name), default)
 
-    raw, wire = content.encoded(), content.wire_details()
+    raw = content.encoded()
+    wire = content.wire_details()
     return PlainContent(
         kind=MessageKind.MESSAGE if raw is None else MessageKind.BYTES,
         body=raw,

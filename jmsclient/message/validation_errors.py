@@ -32,7 +32,8 @@ def describe_validation(error: Any) -> str | None:
 
 
 def _describe_problem(problem: dict[str, Any]) -> str:
-    text, value = _OMITTED.sub("", problem["msg"]), problem["input"]
+    text = _OMITTED.sub("", problem["msg"])
+    value = problem["input"]
     if problem["type"] in ("value_error", "assertion_error"):  # the text is from a validator of the application
         for quoted in map(str, list(value.values())[:100] if isinstance(value, dict) else [value]):
             text = text.replace(quoted, "…") if len(quoted) > 2 else text  # a shorter value would match by chance

@@ -62,7 +62,8 @@ def bare_xml(text: str) -> str:
     from xml.parsers import expat
     from xml.sax.saxutils import XMLGenerator
 
-    parser, output = expat.ParserCreate(), StringIO()
+    parser = expat.ParserCreate()
+    output = StringIO()
     writer: Any = XMLGenerator(output)
     parser.StartElementHandler, parser.EndElementHandler = writer.startElement, writer.endElement
     parser.CharacterDataHandler = writer.characters

@@ -22,7 +22,8 @@ def browse_queue(
     connection: Connection, queue: str, on_partial: Callable[[str], object], selector: str | None = None
 ) -> Generator[Message, None, None]:
     """Yield a queue's messages. At the end, call `on_partial` with an explanation if the broker may have left some out."""
-    limit, count = connection.capabilities.browse_limit, 0
+    limit = connection.capabilities.browse_limit
+    count = 0
     with connection.create_session() as session:
         for message in session.create_browser(queue, selector):
             count += 1

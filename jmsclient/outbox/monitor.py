@@ -55,7 +55,8 @@ class OutboxMonitor:
         self._relays: tuple[WatchedRelay, ...] = ()
         self._prepared = False
         self._next_count_at = -math.inf
-        self._stopped, self._ended = clock.wakeup(), clock.wakeup()
+        self._stopped = clock.wakeup()
+        self._ended = clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-monitor-of-relay", daemon=True)
 
     def add(self, relay: WatchedRelay) -> None:

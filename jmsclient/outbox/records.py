@@ -88,7 +88,9 @@ def to_record(destination: Destination, content: PlainContent, key: object, *, s
             span.inject([content])
     if key is None:
         return Outgoing(destination.route, "", encode(content))
-    stored_key, address, route = _stored_key(str(key)), plain_address(destination.address), destination.route
+    stored_key = _stored_key(str(key))
+    address = plain_address(destination.address)
+    route = destination.route
     exchange = _EXCHANGE.match(address)
     is_default_route = route == (destination.address if exchange else address)
     prefix = b"" if is_default_route else b"%b%b\n" % (_ROUTE_PREFIX, route.encode())

@@ -30,7 +30,8 @@ class ConsumerPacer:
 
     def update(self, now: float) -> None:
         """Adapt the limit to the messages delivered in this period or the last."""
-        buffer, elapsed = self._buffer, now - self._period_start
+        buffer = self._buffer
+        elapsed = now - self._period_start
         delivered = buffer.delivered - self._delivered_at_start
         if elapsed >= self._period:
             self._delivered_last_period = 0 if elapsed >= 2 * self._period else delivered

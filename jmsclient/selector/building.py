@@ -196,7 +196,8 @@ def _parse_integer(token: Any) -> int:
 
     `LONG_MAX + 1` is accepted because its negation is a valid long. `signed` rejects it if it has no minus sign.
     """
-    digits, base = token.rstrip("lL"), 10
+    digits = token.rstrip("lL")
+    base = 10
     if digits[:2] in ("0x", "0X"):
         base = 16
     elif len(digits) > 1 and digits[0] == "0":

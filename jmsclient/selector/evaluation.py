@@ -70,7 +70,8 @@ def _(node: Identifier) -> Value:
 
 @value.register
 def _(node: Signed) -> Value:
-    operand, sign = value(node.operand), negate if node.negative else number
+    operand = value(node.operand)
+    sign = negate if node.negative else number
     return lambda reader: sign(operand(reader))
 
 
@@ -144,7 +145,9 @@ def _(node: Or) -> Test:
 
 @condition.register
 def _(node: Comparison) -> Test:
-    symbol, left, right = node.operator, node.left, node.right
+    symbol = node.operator
+    left = node.left
+    right = node.right
     if isinstance(left, Constant) and isinstance(right, Identifier):
         symbol, left, right = _MIRRORED_OPERATORS[symbol], right, left
     if isinstance(left, Identifier) and isinstance(right, Constant):
@@ -165,7 +168,8 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
         return test_text
     if isinstance(constant, bool):
         return lambda reader: compare(symbol, reader(name), constant)
-    is_integer, as_double = type(constant) is int, double(constant)
+    is_integer = type(constant) is int
+    as_double = double(constant)
 
     def test_number(reader: Reader) -> bool | None:
         actual = reader(name)
@@ -182,7 +186,9 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
 @condition.register
 def _(node: Between) -> Test:
     """Compile BETWEEN as `a >= b AND a <= c`, and NOT BETWEEN as `a < b OR a > c`."""
-    operand, low, high = value(node.operand), value(node.low), value(node.high)
+    operand = value(node.operand)
+    low = value(node.low)
+    high = value(node.high)
     low_operator, high_operator, short_circuit = ("<", ">", True) if node.negated else (">=", "<=", False)
 
     def test(reader: Reader) -> bool | None:
@@ -204,7 +210,9 @@ def _(node: Between) -> Test:
 @condition.register
 def _(node: OneOf) -> Test:
     """Compile IN. For a value that is not a string, both IN and NOT IN are unknown."""
-    name, texts, negated = node.identifier.name, node.texts, node.negated
+    name = node.identifier.name
+    texts = node.texts
+    negated = node.negated
 
     def test(reader: Reader) -> bool | None:
         actual = reader(name)
@@ -216,7 +224,9 @@ def _(node: OneOf) -> Test:
 @condition.register
 def _(node: Like) -> Test:
     """Compile LIKE. A value that is not a string matches no pattern, so NOT LIKE is true for it."""
-    name, matches, negated = node.identifier.name, compile_pattern(node.pattern, node.escape), node.negated
+    name = node.identifier.name
+    matches = compile_pattern(node.pattern, node.escape)
+    negated = node.negated
 
     def test(reader: Reader) -> bool | None:
         actual = reader(name)
@@ -227,5 +237,6 @@ def _(node: Like) -> Test:
 
 @condition.register
 def _(node: IsNull) -> Test:
-    name, identity_test = node.identifier.name, operator.is_not if node.negated else operator.is_
+    name = node.identifier.name
+    identity_test = operator.is_not if node.negated else operator.is_
     return lambda reader: identity_test(reader(name), None)

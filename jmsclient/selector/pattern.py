@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import pairwise
 
-_ANY_CHARACTER, _ANY_STRING = object(), object()
+_ANY_CHARACTER = object()
+_ANY_STRING = object()
 
 
 class PatternError(ValueError):
@@ -35,7 +36,8 @@ def compile_pattern(pattern: str, escape: str | None = None) -> Callable[[str], 
         if first.text is not None:
             return first.text.__eq__
         return lambda value: len(value) == first.length and first.matches_at(value, 0)
-    inner, min_length = pieces[1:-1], first.length + last.length
+    inner = pieces[1:-1]
+    min_length = first.length + last.length
 
     def matches(value: str) -> bool:
         end = len(value) - last.length

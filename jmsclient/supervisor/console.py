@@ -24,7 +24,8 @@ from jmsclient.worker.heartbeat import STATUS_TTL
 from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import current_run
 
-STATUS_TIMEOUT, REQUEST_TIMEOUT = 1.0, 15.0
+STATUS_TIMEOUT = 1.0
+REQUEST_TIMEOUT = 15.0
 
 
 def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
@@ -53,7 +54,8 @@ class ChildStatuses:
 
     def __call__(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
         slots = [slot for slot in self._slots if request is None or request["trigger"] in slot.assignment.triggers]
-        snapshots, failures = [], []
+        snapshots = []
+        failures = []
         for slot, future in [(slot, start_query(partial(_query_child, slot, request))) for slot in slots]:
             try:
                 snapshots.append(future.result())

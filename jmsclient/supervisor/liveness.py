@@ -25,7 +25,8 @@ The limit is a count instead of a duration, so that no child is killed after the
 @contextmanager
 def reporting_liveness(worker: Worker, file: Path | None) -> Iterator[None]:
     """Report this child's liveness until the block ends."""
-    ended, health = threading.Event(), Health(worker)
+    ended = threading.Event()
+    health = Health(worker)
 
     def report() -> None:
         while not health.stuck_triggers():

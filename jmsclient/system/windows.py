@@ -68,7 +68,8 @@ def open_file(path: str | Path, flags: int, *, follow_links: bool = False) -> in
 
 
 def _create_file(path: str | Path, flags: int, follow_links: bool) -> int:
-    access, sharing = ntsecuritycon.FILE_GENERIC_READ, win32file.FILE_SHARE_READ | win32file.FILE_SHARE_WRITE
+    access = ntsecuritycon.FILE_GENERIC_READ
+    sharing = win32file.FILE_SHARE_READ | win32file.FILE_SHARE_WRITE
     if flags & os.O_APPEND:
         access |= ntsecuritycon.FILE_APPEND_DATA  # the C library's O_APPEND seeks and then writes, which is not atomic
     elif flags & (os.O_WRONLY | os.O_RDWR):

@@ -242,7 +242,8 @@ class TestBroker:
         Returns:
             The messages in delivery order, except those that consumers hold.
         """
-        sink, capabilities = _CollectingSink(self._clock.wakeup()), self.transport.capabilities
+        sink = _CollectingSink(self._clock.wakeup())
+        capabilities = self.transport.capabilities
         # Browse with a Java client, because its drain misses messages and its releases count as deliveries.
         browses = capabilities.browse and capabilities.commit_takes_delivered
         spec = ReceiverSpec(destination=parse_destination(destination), kind="browse" if browses else "queue")

@@ -142,7 +142,8 @@ def parse_reconnect_policy(parameters: Mapping[str, str], *, enabled_by_default:
 
     `enabled_by_default` applies if the URL has no reconnect parameters. Raises ConfigurationError.
     """
-    url_parameters, default = UrlParameters(parameters), ReconnectPolicy()
+    url_parameters = UrlParameters(parameters)
+    default = ReconnectPolicy()
     reconnects = url_parameters.boolean(
         RECONNECT_PARAMETER, default=enabled_by_default or any(name in parameters for name in RECONNECT_PARAMETERS)
     )

@@ -79,7 +79,8 @@ class ConnectionPool(Transport):
 
         If all connections are full and no other can be opened, provide a full one, because the broker may still allow the session.
         """
-        connection, obstacle = self._first, None
+        connection = self._first
+        obstacle = None
         if self._first.max_sessions is None:
             yield connection
             return

@@ -46,7 +46,8 @@ def _service_bus_url(text: str) -> str:
     pairs = (part.partition("=") for part in text.split(";"))
     fields = {name.strip().lower(): value.strip() for name, _, value in pairs}
     host = re.fullmatch(r"(?i)(?:sb|amqps)://([\w.-]+(?::\d+)?)/?", fields.get("endpoint", ""))
-    name, key = fields.get("sharedaccesskeyname"), fields.get("sharedaccesskey", "")
+    name = fields.get("sharedaccesskeyname")
+    key = fields.get("sharedaccesskey", "")
     if host is None or not name:
         raise ConfigurationError(f"write the Service Bus connection string as {_SERVICE_BUS_FORMAT}; tokens are not supported")
     if "websocket" in fields.get("transporttype", "").lower():

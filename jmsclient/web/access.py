@@ -67,7 +67,8 @@ def _refuse_other_origins(request: Request) -> None:
     `Sec-Fetch-Site` takes precedence over `Origin`, because a proxy may have changed `Host`. Clients other than browsers send
     neither header, and are accepted.
     """
-    site, origin = request.headers.get("sec-fetch-site"), request.headers.get("origin")
+    site = request.headers.get("sec-fetch-site")
+    origin = request.headers.get("origin")
     is_same_origin = origin is None or origin.partition("://")[2] == request.headers.get("host")
     if not (is_same_origin if site is None else site in ("same-origin", "none")):
         raise HTTPException(403, "Cross-origin requests are not allowed. A proxy must forward the Host header.")

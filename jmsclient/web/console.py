@@ -95,7 +95,8 @@ class ConsoleApplication:
         )
 
     async def _action(self, request: Request) -> Response:
-        user, body = self._access.authenticate(request), bytearray()
+        user = self._access.authenticate(request)
+        body = bytearray()
         try:
             async for chunk in request.stream():
                 body += chunk

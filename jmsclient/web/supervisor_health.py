@@ -79,7 +79,8 @@ class SupervisorHealthSource:
 
         A dead child is not stuck, because the parent restarts it. No child counts as stuck during shutdown.
         """
-        child, now = slot.child, time.monotonic()
+        child = slot.child
+        now = time.monotonic()
         if child is None or self._supervisor.stopping:
             return False
         if response is not None:

@@ -43,7 +43,8 @@ class TriggerRequest:
 
         Raises ConfigurationError for an unknown trigger, and KeyError, TypeError or ValueError for a malformed request.
         """
-        verb, names = str(message["do"]), [match_trigger(str(name), known) for name in message["triggers"]]
+        verb = str(message["do"])
+        names = [match_trigger(str(name), known) for name in message["triggers"]]
         for name in names:
             if name not in known:
                 available = ", ".join(repr(display_name(other)) for other in known) or "none"

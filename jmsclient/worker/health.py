@@ -52,7 +52,8 @@ class Health:
 
     def readiness(self) -> Readiness:
         """Return the worker's readiness, without checking its histories. Does not block."""
-        worker, transport = self._worker, self.transport
+        worker = self._worker
+        transport = self.transport
         if worker.stopping:
             return "stopping"
         if transport is None or not self.connected:
@@ -86,7 +87,8 @@ class Health:
             history.lookup_many("probe", [("probe", "probe")])
 
     def _report_once(self, problem: HealthProblem) -> None:
-        kind, name = problem["kind"], problem["trigger"]
+        kind = problem["kind"]
+        name = problem["trigger"]
         if (kind, name) in self._reported:
             return
         self._reported.add((kind, name))

@@ -16,7 +16,9 @@ class LateClientIdPool(ConnectionPool):
 
     def __init__(self, first: Transport, clock: Clock, connect_with_id: Callable[[], Transport]) -> None:
         super().__init__(first, clock)
-        self._anonymous, self._connect_with_id, self._identifying = first, connect_with_id, threading.Lock()
+        self._anonymous = first
+        self._connect_with_id = connect_with_id
+        self._identifying = threading.Lock()
 
     def identify(self) -> None:
         """Connect with the client id, once. Raises JmsClientError while another program has it."""

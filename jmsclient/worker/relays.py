@@ -35,7 +35,8 @@ class Relays(dict[str, Relay]):
 
     def stop(self, timeout: float, clock: Clock) -> tuple[BaseException, ...]:
         """Let the relays send for `timeout` seconds in total, and return the errors of those that have failed."""
-        deadline, relays = clock.monotonic() + timeout, list(self.values())
+        deadline = clock.monotonic() + timeout
+        relays = list(self.values())
         for relay in relays:
             relay.stop(max(0.0, deadline - clock.monotonic()))
         self.clear()

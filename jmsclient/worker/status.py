@@ -141,7 +141,9 @@ def apply_command(trigger: RunningTrigger, command: str, actor: str, *, grace: f
 
 
 def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
-    declaration, buffer, totals = trigger.declaration, trigger.buffer, trigger.totals
+    declaration = trigger.declaration
+    buffer = trigger.buffer
+    totals = trigger.totals
     destinations = [declaration.destination] if declaration.join is None else declaration.join.destinations
     error_destination = trigger.error_destination
     durations = sorted(seconds for pipeline in trigger.pipelines for seconds in pipeline.durations.copy())

@@ -44,7 +44,8 @@ def unexpired(values: Iterable[object], now: int) -> list[CompactEntry]:
     entries = []
     for value in values:
         if isinstance(value, bytes):
-            age, ttl = now // 1000 - int.from_bytes(value[:6]), int.from_bytes(value[6:11])
+            age = now // 1000 - int.from_bytes(value[:6])
+            ttl = int.from_bytes(value[6:11])
             if age <= ttl:
                 entries.append(CompactEntry(max(0, age) / 1000, ttl / 1000, value[14:] or None))
     return entries

@@ -165,7 +165,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
     match command:
         case Claim():
             lease = _microseconds(command.lease)
-            owner, body_hash = _encode_optional(command.owner), _encode_optional(command.body_hash)
+            owner = _encode_optional(command.owner)
+            body_hash = _encode_optional(command.body_hash)
             return (
                 lease,
                 int(command.take_over),
@@ -184,7 +185,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
         case Renew() | Abandon():
             return (_microseconds(command.lease),)
         case Park():
-            owner, body_hash = _encode_optional(command.owner), _encode_optional(command.body_hash)
+            owner = _encode_optional(command.owner)
+            body_hash = _encode_optional(command.body_hash)
             return command.reason, command.delivery_count, owner, command.envelope, body_hash
         case Decide():
             return command.decision, command.by
@@ -364,7 +366,8 @@ class ScriptCall:
                 tokens = [body_hash + token.encode() for body_hash, token in zip(batch.body_hashes, batch.tokens, strict=True)]
             if batch.outgoing:
                 self._templates.append(("complete_outbox", *template[1:]))
-                number, tokens = len(self._templates), list(map(_pack_completion, batch.tokens, batch.outgoing))
+                number = len(self._templates)
+                tokens = list(map(_pack_completion, batch.tokens, batch.outgoing))
             elif number is None:
                 self._templates.append(template)
                 number = template_numbers[template_key] = len(self._templates)
@@ -380,7 +383,9 @@ class ScriptCall:
 
         `confirmation` is `WriteConfirmation.level`.
         """
-        triggers, entries, templates = self._triggers, self._entries, self._templates
+        triggers = self._triggers
+        entries = self._entries
+        templates = self._templates
         arguments: list[Any] = [verb, script, 2 + 2 * len(triggers) + len(entries), self.triggers_key, self.mark]
         for trigger in triggers:
             arguments += (self._keys.index(trigger), self._keys.compact_root(trigger))

@@ -65,7 +65,8 @@ class LossMarks:
     def _report(self, mark: KnownMark, change: int, lost_at: bytes) -> None:
         with self._lock:
             seen = mark.loss_times
-            is_new, server_changed = lost_at not in seen and lost_at != NO_DATA_LOSS, bool(seen) or change == MARK_CHANGED
+            is_new = lost_at not in seen and lost_at != NO_DATA_LOSS
+            server_changed = bool(seen) or change == MARK_CHANGED
             if is_new and server_changed:
                 self._on_loss()
             seen.add(lost_at)

@@ -112,7 +112,8 @@ class RedisParkedIndex:
             listed += _listed(members, now, predicate)
             if len(members) < size:
                 break
-            start, examined = members[-1][:2], examined + size
+            start = members[-1][:2]
+            examined = examined + size
         return listed[:limit]
 
     def _members(self, index: bytes, part: str, start: Start, size: int) -> tuple[int, list[Member], int]:

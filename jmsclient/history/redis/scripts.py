@@ -36,7 +36,8 @@ class ScriptRunner:
         """
         connections = self.connections
         pending = PendingCalls(self, calls)
-        by_pool, by_call = pending.connections_by_pool, pending.connections_by_call
+        by_pool = pending.connections_by_pool
+        by_call = pending.connections_by_call
         try:
             for call in calls:
                 pool = connections.servers.pool(call.mark)
@@ -52,7 +53,8 @@ class ScriptRunner:
 
     def requests(self, verb: str, script: str | bytes, call: ScriptCall, connection: Any) -> list[Request]:
         """Return the requests to send on one connection: the script call, then WAIT or WAITAOF if writes must be confirmed."""
-        server, wait_requests = self.connections.server_info(connection), self.confirmation.requests
+        server = self.connections.server_info(connection)
+        wait_requests = self.confirmation.requests
         unsupported_reason = self.confirmation.unsupported_reason(server) if wait_requests else None
         if unsupported_reason is not None:
             raise HistoryUnavailableError(unsupported_reason)
@@ -78,7 +80,8 @@ class PendingCalls:
         If the keys have moved to another server, the calls are repeated on that server. The commands' tokens make that safe.
         """
         runner = self._runner
-        connections, servers = runner.connections, runner.connections.servers
+        connections = runner.connections
+        servers = runner.connections.servers
         pending = self
         for attempt in range(MAX_ATTEMPTS):
             if attempt:
@@ -109,7 +112,8 @@ class PendingCalls:
         self._release_connections(reusable=False)
 
     def _receive(self) -> list[list[Any]]:
-        runner, connections = self._runner, self.connections_by_call
+        runner = self._runner
+        connections = self.connections_by_call
         count = 1 + len(runner.confirmation.requests)
         try:
             responses = [receive(connection, count) for connection in connections]

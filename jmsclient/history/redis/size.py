@@ -24,7 +24,8 @@ FULL_BYTES, COMPACT_BYTES = 330, 38
 """The typical memory per id in a large history, without a body hash."""
 KEY_OVERHEAD = 48
 """The bytes that MEMORY USAGE leaves out: a key's expiry time and its slots in the server's tables."""
-SAMPLED_ENTRIES, SAMPLED_BUCKETS = 100_000, 2_000
+SAMPLED_ENTRIES = 100_000
+SAMPLED_BUCKETS = 2_000
 GROWTH_INTERVAL = 10.0
 GROWTH = "growth.1"
 """The subject under which each worker posts the bytes that its triggers will take, by the key of their loss mark."""
@@ -70,7 +71,8 @@ class SizeSurvey:
 
     def add_server(self, pages: Iterable[list[bytes]], execute: Execute) -> None:
         """Add the keys of one server. `execute` sends requests to that server."""
-        entries, buckets = _SizeSample(SAMPLED_ENTRIES), _SizeSample(SAMPLED_BUCKETS)
+        entries = _SizeSample(SAMPLED_ENTRIES)
+        buckets = _SizeSample(SAMPLED_BUCKETS)
         for page in pages:
             entries.add(list(filter(is_full_entry, page)))
             buckets.add(list(filter(is_bucket, page)))

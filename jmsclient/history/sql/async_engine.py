@@ -89,7 +89,8 @@ class AsyncEngineSource(SqlSource):
                     self._own_loop = PrivateLoop("history")
                     self._own_loop.thread.start()
                 # Keep these connections, so that waiting handlers cannot take their place on a server at its limit.
-                loop, idle_timeout = self._own_loop.loop, math.inf
+                loop = self._own_loop.loop
+                idle_timeout = math.inf
             if loop not in self._pools:
                 self._forget_closed_loops()
                 self._pools[loop] = LoopPool(self._engine, self._driver, loop, self._time_limit, idle_timeout)

@@ -124,7 +124,8 @@ class EntryBatch:
         if new_entry is old_entry:
             return reply, False
         if isinstance(command, Renew) and new_entry is not None and (key, command.token) in self._in_snapshot:
-            key, new_entry = tables.renewal_key(key), replace(new_entry, expires_at=new_entry.locked_until)
+            key = tables.renewal_key(key)
+            new_entry = replace(new_entry, expires_at=new_entry.locked_until)
         self._rows[key] = new_entry
         self._dialect.writer.save(self._write, self._dialect.encode_key(key), command, before=old_entry, after=new_entry, now=now)
         return reply, True

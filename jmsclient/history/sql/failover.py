@@ -185,7 +185,9 @@ class FailoverDetector:
         )
 
     def _apply_observation(self, observation: _Observation) -> None:
-        last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
+        last = self._last_observation
+        mark = observation.mark
+        age = observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time
             self._completions_to_verify = self._latest_completions = {}

@@ -67,9 +67,12 @@ class HandlerMonitor:
         return activity
 
     def _run(self) -> None:
-        checked_at, session_checked_at = 0.0, monotonic()
+        checked_at = 0.0
+        session_checked_at = monotonic()
         while self._watching:
-            now, waiting_since, alive = monotonic(), self.driver.waiting_since, True
+            now = monotonic()
+            waiting_since = self.driver.waiting_since
+            alive = True
             if waiting_since is not None and now >= (last_alive_at := max(waiting_since, checked_at)) + self.limit:
                 try:
                     alive, checked_at = self._activity() in ("running", "blocked") or self.driver.has_unread_data(), now

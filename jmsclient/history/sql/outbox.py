@@ -81,7 +81,8 @@ def cancel_steps(dialect: Dialect[Any], namespace: str, search: EnvelopeSearch) 
     """Yield the statements of `OutboxStore.cancel` and receive their results, so that any connection can run them."""
     select = "SELECT envelope, namespace, trigger_id, state, destination, id FROM jmsclient_outbox WHERE namespace = ?"
     result = yield f"{select} AND {_IS_DELAYED} AND {dialect.position_in_envelope} > 0", (_escape(namespace), search.text)
-    found, deleted = [row[1:] for row in result.rows if search.matches(bytes(row[0]))], 0
+    found = [row[1:] for row in result.rows if search.matches(bytes(row[0]))]
+    deleted = 0
     for row in found:
         for statement in dialect.cancel_delayed(row):
             result = yield statement
@@ -180,7 +181,8 @@ class SqlOutbox(OutboxStore):
         backlogs = []
         for destination in sorted({*self.destinations(trigger), *self._destinations(trigger, "refused")}):
             key = self._key(trigger, destination)
-            (waiting, age), (refused, _) = self._size_and_age(key, "waiting"), self._size_and_age(key, "refused")
+            waiting, age = self._size_and_age(key, "waiting")
+            refused, _ = self._size_and_age(key, "refused")
             held = self._size_and_age(key, "held")[0] if refused else 0
             backlogs.append(OutboxBacklog(trigger, destination, waiting, refused, held, age))
         return backlogs
@@ -352,7 +354,8 @@ def _split_for_inserts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]
         size += len(message.envelope)
         if part and (len(part) == _ROWS_PER_INSERT or size > _BYTES_PER_INSERT):
             yield part
-            part, size = [], len(message.envelope)
+            part = []
+            size = len(message.envelope)
         part.append(message)
     if part:
         yield part

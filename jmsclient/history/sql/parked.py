@@ -32,7 +32,8 @@ _UNDECIDED = "state = 'in_doubt' AND decision IS NULL"
 _DECIDED = [f"state = 'in_doubt' AND decision = '{decision}'" for decision in ("new", "duplicate", "send")]
 _DECIDED += ["state = 'in_doubt' AND decision = 'join' AND lease_until <= :now"]
 _STOPPED = "state IN ({}) AND decision IS NOT NULL AND lease_until <= :now AND expires_at + 0 > 1e300"  # + 0 avoids its index
-_ABANDONED, _RUN_AGAIN = _STOPPED.format("'processing'"), _STOPPED.format("'processing', 'retrying', 'failed'")
+_ABANDONED = _STOPPED.format("'processing'")
+_RUN_AGAIN = _STOPPED.format("'processing', 'retrying', 'failed'")
 _PENDING = "lease_until > :now AND expires_at > 1e300 AND (decision = 'join' OR state IN ('processing', 'retrying', 'failed'))"
 _COLUMNS = "namespace, trigger_id, source, id, reason, copies, owner, attempt, decision, decided_by, decided_at, state"
 
@@ -51,7 +52,10 @@ class SqlParkedIndex:
     """The `ParkedIndex` of the tables `entries` and `parked`, whose names start with `prefix`."""
 
     def __init__(self, namespace: str, prefix: str, reading: Transaction, now: Callable[[Driver], float]) -> None:
-        self._namespace, self._prefix, self._reading, self._now = namespace, prefix, reading, now
+        self._namespace = namespace
+        self._prefix = prefix
+        self._reading = reading
+        self._now = now
         self._has_index = False
         same_key = " AND ".join(f"p.{column} = e.{column}" for column in ("namespace", "trigger_id", "source", "id"))
         self._of_copy = f"(SELECT {{}} FROM {prefix}parked p WHERE {same_key})".format
@@ -131,7 +135,8 @@ class SqlParkedIndex:
     def _session(self, place: Place) -> Iterator[tuple[Query, Dialect[Any], float]]:
         """Open a transaction whose placeholders are the namespace, the parts of `place`, and the store's time as `now`."""
         with self._reading() as driver:
-            dialect, now = dialect_of(driver), self._now(driver)
+            dialect = dialect_of(driver)
+            now = self._now(driver)
             dialect.prefer_indexes(driver)
             self._has_index = self._has_index or not dialect.missing(driver, [PARKED_INDEX])
             key = zip(("namespace", "trigger", "source", "id"), dialect.encode_key([self._namespace, *place[1:]]), strict=True)

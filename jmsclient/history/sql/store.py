@@ -121,7 +121,8 @@ class SqlHistory(PagedHistory):
         self._runs = HandlerRuns(namespace, self._watchdog, self._time_limit, reading=self._reading, batch=self._batch)
         self._has_server = False
         self._dead_transaction_check_at = math.inf
-        writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
+        writing = partial(self._notice_transaction, writes=True)
+        reading = partial(self._notice_transaction, writes=False)
         self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._store_clock.now)
         self.outbox: SqlOutbox = SqlOutbox(
             namespace, writing=self._writing, reading=self._reading, now=self._store_clock.now, create=create
@@ -195,7 +196,8 @@ class SqlHistory(PagedHistory):
 
     def namespaces(self) -> dict[str, set[str]]:
         with self._reading() as driver:
-            now, decode = self._store_clock.now(driver), dialect_of(driver).decode_key_part
+            now = self._store_clock.now(driver)
+            decode = dialect_of(driver).decode_key_part
             encoded = list_namespaces("jmsclient_entries", now, lambda sql, values: driver.execute(sql, values).rows)
             return {decode(namespace): set(map(decode, triggers)) for namespace, triggers in encoded.items()}
 

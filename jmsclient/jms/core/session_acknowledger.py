@@ -95,7 +95,8 @@ class SessionAcknowledger:
         session.guard.run(lambda: session.background.call(self._recover))
 
     def _recover(self) -> None:
-        session, consumers = self._session, self._consumers
+        session = self._session
+        consumers = self._consumers
         delay = session.redelivery_delay
         with consumers.demand_suspended():
             run_blocking(consumers.cancel_demand())

@@ -50,7 +50,8 @@ class SessionDispatcher:
 
     def wait_for_listener(self, deadline: float | None) -> None:
         """Wait until the running listener returns, unless the caller is that listener. Raises CloseTimeout at the deadline."""
-        guard, pause = self._guard, SystemWakeup()
+        guard = self._guard
+        pause = SystemWakeup()
         while guard.serving is not None and not guard.is_dispatcher(get_ident()):
             remaining = self._session.clock.remaining(deadline)
             if remaining is not None and remaining <= 0:
@@ -63,7 +64,8 @@ class SessionDispatcher:
             self._guard.dispatcher.join(self._session.clock.remaining(deadline))
 
     def _run(self, wakeup: Wakeup, _core: object) -> None:
-        guard, context = self._guard, self._session.context
+        guard = self._guard
+        context = self._session.context
         pause = SystemWakeup()
         thread_id = get_ident()
         while not guard.closed:

@@ -110,7 +110,8 @@ class TransactionController:
 
     @waits
     def _rollback(self) -> WaitSteps[None]:
-        session, consumers = self._session, self._consumers
+        session = self._session
+        consumers = self._consumers
         with consumers.demand_suspended():
             yield from consumers.cancel_demand()
             # Release the buffered messages first, because a broker's rollback may take back every message of the session.

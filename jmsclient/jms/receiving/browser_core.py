@@ -72,7 +72,8 @@ class BrowserCore:
         return self._session.guard.run(lambda: self._background.call_shielded(self._open_cursor))
 
     def _open_cursor(self) -> BrowserCursor:
-        page, context = _Page(), self._session.context
+        page = _Page()
+        context = self._session.context
         queue = ask_queue(context.transport, self.destination, self._session.request_deadline())
         receiver = self._open_receiver(page)
         default = receiver.default_read_ahead
@@ -189,5 +190,6 @@ class BrowserCursor(Iterator[Message]):
     def __del__(self) -> None:
         """Schedule the close of a cursor that was not read to its end. A finalizer must not take a lock."""
         if not self._closed and not self._session.guard.closed:
-            receiver, session = self._receiver, self._session
+            receiver = self._receiver
+            session = self._session
             session.context.background.post(lambda: receiver.close(session.request_deadline()))

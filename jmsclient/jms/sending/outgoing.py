@@ -33,7 +33,8 @@ from jmsclient.message.xml_bodies import is_element_type
 from jmsclient.options import check_seconds, checked_flag
 from jmsclient.transport.origin import unproven_properties
 
-_TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
+_TEXT = MessageKind.TEXT
+_BYTES = MessageKind.BYTES
 _TEXT_BODY_TYPES = {str}
 
 
@@ -105,8 +106,12 @@ def build_contents(bodies: Iterable[object], options: SendOptions, ids: MessageI
     us). Values that all messages share are looked up once.
     """
     results: list[PlainContent] = []
-    new, prefix, number = PlainContent.__new__, ids.prefix, ids.number
-    address, persistent, priority = options.address, options.persistent, options.priority
+    new = PlainContent.__new__
+    prefix = ids.prefix
+    number = ids.number
+    address = options.address
+    persistent = options.persistent
+    priority = options.priority
     expiration = now + options.time_to_live if options.time_to_live else None
     delivery_time = now + options.delivery_delay if options.delivery_delay else None
     for body in bodies:
@@ -145,7 +150,8 @@ def build_batch(bodies: list[object], options: SendOptions, ids: MessageIds, now
     """
     if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _TEXT_BODY_TYPES:
         return build_contents(bodies, options, ids, now)
-    prefix, number = ids.prefix, ids.number
+    prefix = ids.prefix
+    number = ids.number
     return Texts(
         cast(list[str], bodies),
         [f"{prefix}{number()}" for _ in bodies],

@@ -32,7 +32,9 @@ class SendProgress(AbstractContextManager[object]):
         if error is None:
             return
         pending = [content.message_id or "" for batch in self.pending for content in batch]
-        confirmed, in_doubt, unsent = self.confirmed, list[str](), list[str]()
+        confirmed = self.confirmed
+        in_doubt = list[str]()
+        unsent = list[str]()
         if not pending or not isinstance(error, JmsClientError):  # the bodies raised, or the wait was interrupted
             reported, in_doubt = error, pending
         else:
@@ -40,7 +42,9 @@ class SendProgress(AbstractContextManager[object]):
             reported = type(error).__new__(type(error), *error.args)
             vars(reported).update(vars(error))
             if isinstance(error, SendError):
-                confirmed, in_doubt, unsent = [*confirmed, *error.confirmed], [*error.in_doubt], [*error.unsent]
+                confirmed = [*confirmed, *error.confirmed]
+                in_doubt = [*error.in_doubt]
+                unsent = [*error.unsent]
             unsent += pending[len(confirmed) - len(self.confirmed) + len(in_doubt) + len(unsent) :]
             if self._transacted and isinstance(error, TransactionRolledBackError):
                 confirmed, unsent = [], confirmed + unsent

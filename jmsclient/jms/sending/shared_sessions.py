@@ -198,7 +198,8 @@ class SharedSessions:
         """Close all sessions. Idempotent."""
         with self._lock:
             self._closed = True
-            sessions, sweeper = [*self._idle, *self._lent], self._sweeper
+            sessions = [*self._idle, *self._lent]
+            sweeper = self._sweeper
         self._stopped.wake()
         self._discard(sessions)
         if sweeper is not None:
@@ -220,7 +221,8 @@ class SharedSessions:
 
     def _open(self, user: object, deadline: float | None, timeout: float, *, transacted: bool) -> PooledSession | None:
         """Open a session and lend it to `user`. Return None at the broker's limit."""
-        session, limit_error = None, None
+        session = None
+        limit_error = None
         try:
             self._connections.any_connected(deadline)  # fail at `deadline` during an outage, because opening would wait longer
             with self._connections.reserve(deadline) as connection:
@@ -321,7 +323,8 @@ class SharedSessions:
 
     def _candidates(self, request: _SessionRequest) -> Iterable[PooledSession]:
         """Yield the free sessions that a request may use, the best first."""
-        user, destination = request.user, request.destination
+        user = request.user
+        destination = request.destination
         usable = [
             session
             for session in reversed(self._idle)

@@ -59,7 +59,8 @@ class _Sample:
         """Return the incoming and outgoing messages per second, or None after a gap or a reset of the broker's counter."""
         if previous is None or previous.received is None or self.received is None:
             return None, None
-        seconds, arrived = self.at - previous.at, self.received - previous.received
+        seconds = self.at - previous.at
+        arrived = self.received - previous.received
         if arrived < 0 or not 0 < seconds <= 3 * CHART_STEP:
             return None, None
         return round(arrived / seconds, 1), round(max(0, arrived - self.depth + previous.depth) / seconds, 1)
@@ -75,7 +76,8 @@ class Chart:
 
     def add(self, statistics: DestinationStatistics, now: float) -> Json:
         """Add a sample, and return the rates since the previous sample together with the chart."""
-        last, depth = self._last, (statistics.messages_current or 0) + (statistics.messages_pending or 0)
+        last = self._last
+        depth = (statistics.messages_current or 0) + (statistics.messages_pending or 0)
         sample = self._last = _Sample(now, statistics.messages_received, depth)
         if last is None or now // CHART_STEP > last.at // CHART_STEP:
             self._points.extend(
@@ -117,10 +119,8 @@ class DestinationMetrics:
 
     def add_destinations(self, statuses: Iterable[ProcessStatus]) -> bool:
         """Add the destinations and error queues of these processes. Return whether any are new."""
-        previous_addresses, triggers = (
-            (self.consumed, self.errors),
-            [trigger for status in statuses for trigger in status["triggers"]],
-        )
+        previous_addresses = (self.consumed, self.errors)
+        triggers = [trigger for status in statuses for trigger in status["triggers"]]
         self._deployment.jndi_addresses |= {address for trigger in triggers for address in trigger.get("jndi_addresses", ())}
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
         self._subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
@@ -135,13 +135,15 @@ class DestinationMetrics:
 
     def add_filter(self, text: str) -> bool:
         """Include the destinations that match this filter text in later samples. Return whether the filter is new."""
-        now, previous = time.monotonic(), self._filters
+        now = time.monotonic()
+        previous = self._filters
         self._filters = {pattern: used_at for pattern, used_at in previous.items() if now - used_at < CACHE_TTL} | {text: now}
         return text not in previous
 
     def matching(self, text: str) -> tuple[int, list[str]]:
         """Return the number of destinations whose name contains `text`, and the addresses to display."""
-        trigger_addresses, text = self.consumed | self.errors, text.lower()
+        trigger_addresses = self.consumed | self.errors
+        text = text.lower()
         trigger_matches = sorted((address for address in trigger_addresses if text in short_name(address).lower()), key=str.lower)
         other_matches = [
             address
@@ -152,7 +154,8 @@ class DestinationMetrics:
 
     def sample(self) -> dict[str, Json]:
         """Query the broker, and return a row for each displayed destination by address. Raises JmsClientError."""
-        connection, now = self._deployment.connection(), time.monotonic()
+        connection = self._deployment.connection()
+        now = time.monotonic()
         core_of(connection).transport.ready(core_of(connection).clock.monotonic())
         self.error_queues(connection)
         if now - self._listed_at > CACHE_TTL:
@@ -168,8 +171,10 @@ class DestinationMetrics:
         # Drop the rows that have missed two points of their chart, so that an old value is not shown as current.
         self._sampled_at = {key: at for key, at in self._sampled_at.items() if key in displayed and now - at < 2 * CHART_STEP}
         rows = {key: self._rows[key] if key in self._sampled_at else self._row(key, None) | actions for key in displayed}
-        deadline, sampled_at = time.monotonic() + SAMPLE_TIMEOUT, {}
-        has_viewer, may_browse = any(now - at < CACHE_TTL for at in self._filters.values()), connection.capabilities.depth_inquiry
+        deadline = time.monotonic() + SAMPLE_TIMEOUT
+        sampled_at = {}
+        has_viewer = any(now - at < CACHE_TTL for at in self._filters.values())
+        may_browse = connection.capabilities.depth_inquiry
         for address in self._addresses_due(displayed, now, may_browse=may_browse):
             if time.monotonic() < deadline if has_viewer else not may_browse:  # without a viewer, each chart needs its point
                 rows[address], sampled_at[address] = self._query_row(connection, address) | actions, now

@@ -63,7 +63,8 @@ class Overview:
         self._history.refresh()
         processes, processes_error = self.processes()
         self._outbox.refresh()
-        rows_or_error, history = self._broker.result_or_error(REFRESH_TIMEOUT), self._history.result_or_error(REFRESH_TIMEOUT)
+        rows_or_error = self._broker.result_or_error(REFRESH_TIMEOUT)
+        history = self._history.result_or_error(REFRESH_TIMEOUT)
         rows = {} if isinstance(rows_or_error, str) else rows_or_error
         history = {"error": history} if isinstance(history, str) else history
         outbox = self._outbox.result_or_error(REFRESH_TIMEOUT)
@@ -99,7 +100,8 @@ class Overview:
         This also records the processes' triggers and destinations.
         """
         self._direct_snapshots.refresh()
-        heartbeats, (direct_snapshots, failures) = self._heartbeats.result_or_error(REFRESH_TIMEOUT), self._direct_processes()
+        heartbeats = self._heartbeats.result_or_error(REFRESH_TIMEOUT)
+        direct_snapshots, failures = self._direct_processes()
         if isinstance(heartbeats, str):
             failures = [heartbeats, *failures]
             heartbeats = {}
@@ -161,7 +163,8 @@ class Overview:
         return total, is_exact
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
-        heartbeats, (direct_snapshots, _) = self._processes.from_heartbeats(), self._direct_processes()
+        heartbeats = self._processes.from_heartbeats()
+        direct_snapshots, _ = self._direct_processes()
         # Request more frequent heartbeats only if some process cannot be queried directly.
         if not direct_snapshots or heartbeats.keys() - direct_snapshots.keys():
             self._processes.watch()

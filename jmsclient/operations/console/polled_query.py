@@ -43,7 +43,8 @@ class PolledQuery(Generic[T]):
         with self._lock:
             # Read `max_age` before the refresh, because a new run of the query changes it.
             max_previous_age = self._cache.max_age + RESPONSE_TIMEOUT
-            last_run, run = self._latest, self._cache.refresh()
+            last_run = self._latest
+            run = self._cache.refresh()
             if run is not last_run:
                 self._latest = run
                 self._previous = (

@@ -174,7 +174,8 @@ def _health_problems(overview: Json) -> dict[str, Problem]:
     problems: dict[str, Problem] = {}
     for worker in (row for row in overview["workers"] if row["state"] == "alive"):
         for item in worker.get("problems") or ():
-            trigger, cause = item["trigger"], as_text(" ".join(str(item["cause"]).split())).rstrip(".")
+            trigger = item["trigger"]
+            cause = as_text(" ".join(str(item["cause"]).split())).rstrip(".")
             key = f"health:{item['kind']}:{trigger or cause}"
             title = f"{short_name(trigger) or 'A worker'} {_HEALTH_TITLES.get(item['kind'], 'is stuck')}"
             since = worker["heard"] - item["seconds"] if item["seconds"] else None
@@ -185,8 +186,11 @@ def _health_problems(overview: Json) -> dict[str, Problem]:
 
 
 def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
-    state, reason, row_key = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
-    key, resume = f"state:{row_key}", {"act": "resume_trigger", "on": [trigger["key"]]}
+    state = trigger["state"]
+    reason = trigger["reason"]
+    row_key = f"trigger:{trigger['key']}"
+    key = f"state:{row_key}"
+    resume = {"act": "resume_trigger", "on": [trigger["key"]]}
     title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {state}"
     if trigger["processes_in_state"] < trigger["processes"]:
         title += f" in {trigger['processes_in_state']} of {trigger['processes']} workers"
@@ -211,7 +215,8 @@ def _long_run_problems(trigger: Json, sources: list[Json], now: float) -> Iterat
         blocked = len(runs) >= trigger["concurrency"] or (trigger["running"] >= trigger["concurrency"] and trigger["rate"] == 0)
         title = "processing is stuck" if blocked else f"{pluralize(len(runs), 'handler is', 'handlers are')} unusually slow"
         text = f"{pluralize(count, 'handler is', 'handlers are')} still in {location}. {_backlog(trigger, sources)}"
-        row_key, title = f"trigger:{trigger['key']}", f"{trigger['name']}: {title}"
+        row_key = f"trigger:{trigger['key']}"
+        title = f"{trigger['name']}: {title}"
         level: Literal["wrong", "look"] = "wrong" if blocked else "look"
         yield Problem(
             f"long:{row_key}", level, title, text, "Show handlers", ("now", row_key), about=row_key, since=runs[0]["since"]
@@ -237,10 +242,8 @@ def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
 
 def _message_problems(overview: Json) -> Iterator[Problem]:
     if count := overview["counts"]["in_doubt"]:
-        title, text = (
-            f"{pluralize(count, 'message is', 'messages are')} In Doubt",
-            "Processing may be incomplete. A copy is kept until you decide.",
-        )
+        title = f"{pluralize(count, 'message is', 'messages are')} In Doubt"
+        text = "Processing may be incomplete. A copy is kept until you decide."
         title = title if overview["history"].get("in_doubt_exact", True) else f"About {title}"
         since = overview["history"]["in_doubt_since"]
         yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=since, source="in_doubt")
@@ -261,7 +264,8 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
             source="dead_letter",
         )
     elif count is None and (sent := sum(trigger.get("dead_lettered", 0) for trigger in overview["triggers"])):
-        title, text = f"{pluralize(sent, 'dead letter')} since the workers started", "It is unknown how many of them remain."
+        title = f"{pluralize(sent, 'dead letter')} since the workers started"
+        text = "It is unknown how many of them remain."
         yield Problem("dead", "look", title, text, "See why", ("dead-letters",), source="dead_letter")
 
 
@@ -270,7 +274,8 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
     if error := overview["outbox"]["error"]:
         yield Problem("outbox", "wrong", "The outbox cannot be read", f"{error}.", source="history")
     if refused := sum(backlog["refused"] for backlog in items):
-        title, held = f"The broker refused {pluralize(refused, 'outbox message')}", sum(backlog["held"] for backlog in items)
+        title = f"The broker refused {pluralize(refused, 'outbox message')}"
+        held = sum(backlog["held"] for backlog in items)
         text = "Refused messages are kept until you retry or drop them."
         text += f" {pluralize(held, 'later message is', 'later messages are')} held behind them." if held else ""
         since = min(filter(None, (backlog.get("refused_since") for backlog in items)), default=None)
@@ -281,7 +286,8 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
 
 
 def _destination_problems(destination: Json) -> Iterator[Problem]:
-    name, row_key = destination["name"], f"destination:{destination['key']}"
+    name = destination["name"]
+    row_key = f"destination:{destination['key']}"
     waiting = pluralize(destination["messages_current"] or 0, "message waiting", "messages waiting")
     for kind in PAUSE_KINDS:
         if destination[f"{kind}_paused"]:
@@ -296,7 +302,8 @@ def _destination_problems(destination: Json) -> Iterator[Problem]:
         text = f"{waiting}, and " + (
             "there are no consumers." if destination["consumers_current"] == 0 else "consumers are falling behind."
         )
-        title, source = f"{name} is growing", f"trend:{destination['key']}"
+        title = f"{name} is growing"
+        source = f"trend:{destination['key']}"
         yield Problem(f"grows:{row_key}", "look", title, text, "Details", ("now", row_key), about=row_key, source=source)
 
 

@@ -67,13 +67,15 @@ class WorkerProcesses:
             }
             remote_failures = self._post(request, remote_processes) if remote_processes else []
         except JmsClientError as error:
-            remote_processes, remote_failures = {}, [f"other workers may not have received the command ({error})"]
+            remote_processes = {}
+            remote_failures = [f"other workers may not have received the command ({error})"]
         if not directly_reached_runs and len(remote_failures) >= len(remote_processes):
             raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
         return failures + remote_failures
 
     def _post(self, request: OperatorRequest, remote_processes: dict[str, ProcessSnapshot]) -> list[str]:
-        request_id, deadline = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
+        request_id = secrets.token_hex(8)
+        deadline = time.monotonic() + REQUEST_TTL
         for board in self._boards():
             board.post(REQUESTS, request_id, json.dumps(PostedRequest(request=request, runs=list(remote_processes))), REQUEST_TTL)
         while time.monotonic() < deadline and any(

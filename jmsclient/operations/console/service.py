@@ -34,11 +34,9 @@ class ConsoleService:
     """
 
     def __init__(self, deployment: Deployment, *, bodies: bool = True) -> None:
-        contents, processes, destinations = (
-            ContentFormatter(bodies=bodies),
-            WorkerProcesses(deployment),
-            DestinationMetrics(deployment),
-        )
+        contents = ContentFormatter(bodies=bodies)
+        processes = WorkerProcesses(deployment)
+        destinations = DestinationMetrics(deployment)
         letters = DeadLetterIndex(deployment, destinations, contents)
         self._deployment = deployment
         self._overview = Overview(deployment, processes, destinations, letters)

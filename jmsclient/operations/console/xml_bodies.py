@@ -17,20 +17,26 @@ def is_xml(text: str) -> bool:
 def indented(xml: str) -> str:
     """Start an indented line between adjacent tags. The text of an element stays unchanged, on the line of its tags."""
     pieces = _MARKUP.split(xml.removeprefix("\ufeff"))  # text and markup alternate
-    depth, follows_start, follows_data = 0, False, False
+    depth = 0
+    follows_start = False
+    follows_data = False
     for index in range(1, len(pieces), 2):
         tag = pieces[index]
-        is_end, is_data = tag.startswith("</"), tag.startswith("<![")
+        is_end = tag.startswith("</")
+        is_data = tag.startswith("<![")
         depth = max(0, depth - is_end)
         if not (pieces[index - 1].strip() or is_data or follows_data or (is_end and follows_start)):
             pieces[index - 1] = "\n" + "  " * min(depth, MAX_INDENT)
-        follows_start, follows_data = tag[1] not in "/?!" and not tag.endswith("/>"), is_data
+        follows_start = tag[1] not in "/?!" and not tag.endswith("/>")
+        follows_data = is_data
         depth += follows_start
     return "".join(pieces).strip()
 
 
 def has_xml_field(xml: str, name: str, value: str) -> bool:
     """Return whether an element or attribute `name` has this value, ignoring case and namespace prefixes."""
-    name, value = re.escape(name), re.escape(value.replace("&", "&amp;"))
-    element, attribute = rf"<(?:[\w.-]+:)?{name}(?:\s[^<>]*)?>\s*+{value}\s*</", rf"""[\s:]{name}\s*=\s*["']{value}["']"""
+    name = re.escape(name)
+    value = re.escape(value.replace("&", "&amp;"))
+    element = rf"<(?:[\w.-]+:)?{name}(?:\s[^<>]*)?>\s*+{value}\s*</"
+    attribute = rf"""[\s:]{name}\s*=\s*["']{value}["']"""
     return re.search(f"{element}|{attribute}", xml, re.IGNORECASE) is not None

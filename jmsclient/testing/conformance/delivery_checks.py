@@ -234,7 +234,8 @@ def drain_of_an_empty_queue_returns(context: CheckContext) -> None:
 @check("IF-18")
 def what_waits_respects_its_deadline(context: CheckContext) -> None:
     """Check that a drain times out at its deadline while the delivery thread is blocked."""
-    delivery_started, resume_delivery = threading.Event(), threading.Event()
+    delivery_started = threading.Event()
+    resume_delivery = threading.Event()
 
     def block(batch: list[Arrival]) -> None:
         delivery_started.set()

@@ -38,7 +38,8 @@ def assert_fields(context: CheckContext, arrival: Arrival, sent: PlainContent) -
 
 @check("JMS-3.4")
 def every_field_survives_browsing_and_redelivery(context: CheckContext) -> None:
-    properties, now = {"text": "größe", "empty": "", "no": False, "zero": 0, "large": 2**62 + 1}, context.clock.wall()
+    properties = {"text": "größe", "empty": "", "no": False, "zero": 0, "large": 2**62 + 1}
+    now = context.clock.wall()
     contents = [
         context.content("x" * 20_000, priority=9, expiration=now + 3600, properties=properties),
         context.content(" b\r\n", correlation_id="c-1", reply_to="queue:///answers", type="t"),

@@ -71,7 +71,8 @@ def sharers_get_each_message_once(context: CheckContext) -> None:
 def assert_collects(context: CheckContext, kind: SubscriptionKind) -> None:
     """Assert that a durable subscription keeps messages until it is deleted, and that `keep_existing` protects them."""
     require(context.capabilities.durable_subscriptions, "durable_subscriptions")
-    topic, name = context.harness.topic(), subscription_name(context, kind)
+    topic = context.harness.topic()
+    name = subscription_name(context, kind)
     receiver, sink = subscribe(context, topic, kind)
     context.send("a", queue=topic)
     context.wait_for_arrivals(sink, 1)
@@ -105,7 +106,8 @@ def a_shared_durable_subscription_collects_until_it_is_unsubscribed(context: Che
 @check("JMS-3.8")
 def a_subscription_applies_its_selector(context: CheckContext) -> None:
     require(context.capabilities.topics, "topics")
-    shared, durable = context.capabilities.shared_subscriptions, context.capabilities.durable_subscriptions
+    shared = context.capabilities.shared_subscriptions
+    durable = context.capabilities.durable_subscriptions
     kinds: tuple[SubscriptionKind, ...] = ("topic", "shared", "shared_durable", "durable")
     for kind in compress(kinds, (True, shared, shared and durable, durable and context.harness.has_client_id)):
         topic = context.harness.topic()

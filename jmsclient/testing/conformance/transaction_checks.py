@@ -182,7 +182,8 @@ def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> N
 
 @check("IF-7")
 def declared_inquiries_are_answered(context: CheckContext) -> None:
-    capabilities, transport = context.capabilities, context.transport
+    capabilities = context.capabilities
+    transport = context.transport
     has_depth = capabilities.administration or capabilities.depth_inquiry
     require(has_depth or capabilities.read_ahead_inquiry, "administration, depth_inquiry or read_ahead_inquiry")
     other = context.harness.queue()

@@ -49,7 +49,8 @@ class EntryChecks:
 
     @rule("TR-38")
     def test_mixed_command_batches_run_in_order(self, history: DocumentHistory) -> None:
-        claim, complete = Claim(trigger=TRIGGER, id="", token="", brief=True), Complete(trigger=TRIGGER, id="", token="")
+        claim = Claim(trigger=TRIGGER, id="", token="", brief=True)
+        complete = Complete(trigger=TRIGGER, id="", token="")
         batches = [
             CommandBatch(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
             CommandBatch(complete, ["1", "2"], ["a", "b"], lasting=True),
@@ -161,7 +162,9 @@ class EntryChecks:
 
     @rule("TR-47")
     def test_each_claim_of_a_batch_has_its_own_body_hash(self, history: DocumentHistory) -> None:
-        claim, tea, milk = Claim(trigger=TRIGGER, id="", token="", brief=True), b"\0" * 32, b"\xff" * 32
+        claim = Claim(trigger=TRIGGER, id="", token="", brief=True)
+        tea = b"\0" * 32
+        milk = b"\xff" * 32
         begin = history.begin if history.reads_body_hashes else partial(DocumentHistory.begin, history)
         begin(
             [

@@ -124,7 +124,8 @@ class OutboxConformanceSuite:
         assert (store.triggers(), store.next_due([QUEUE.trigger])) == ([], {})
 
     def test_delayed_messages_are_listed_and_counted_and_have_an_age_only_when_overdue(self, history: DocumentHistory) -> None:
-        store, other = _outbox(history), "queue:///a:1"
+        store = _outbox(history)
+        other = "queue:///a:1"
         _delay(history, second=2000, third=3000)
         _delay(history, other, first=1000)
         listed = [(message.queue, message.key, message.envelope, message.due) for message in store.delayed(QUEUE.trigger, 2)]
@@ -170,7 +171,8 @@ class OutboxConformanceSuite:
         assert drain(_outbox(history)) == [name.encode() for name in names]
 
     def test_names_that_differ_only_in_case_accents_or_spaces_are_different_queues_and_keys(self, history: DocumentHistory) -> None:
-        store, names = _outbox(history), ["a", "A", "\u00e1", "a "]
+        store = _outbox(history)
+        names = ["a", "A", "\u00e1", "a "]
         for name in names:
             outgoing = [Outgoing(destination, "", b"x") for destination in names]
             history.exchange([Complete(trigger=name, id="sends", token="mine", outgoing=outgoing)])

@@ -45,7 +45,8 @@ class ScriptedReceiver(Receiver):
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         stale = 0
         transaction = self.session.transaction if outcome.verb is Verb.ACCEPT else None
-        now, wall = self.transport.clock.monotonic(), self.transport.clock.wall()
+        now = self.transport.clock.monotonic()
+        wall = self.transport.clock.wall()
         with self.state.lock:
             for arrival in arrivals:
                 if transaction is not None and arrival.tag in self.unsettled:
@@ -187,7 +188,8 @@ class ScriptedSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> list[Receipt]:
-        transport, state = self._transport, self._transport.state
+        transport = self._transport
+        state = self._transport.state
         confirmation = Confirmation(transport.clock.wakeup())
         with state.lock:
             transport.check_alive()

@@ -64,7 +64,8 @@ class ScriptedSession(TransportSession):
                 raise TransactionRolledBackError("this transport session was closed before the commit")
             transaction = self._transaction()
             if self.transport.capabilities.commit_takes_delivered and any(receiver.unsettled for receiver in self.receivers):
-                applied, refusal = False, (TransactionRolledBackError("the commit would consume an unaccepted message"), False)
+                applied = False
+                refusal = (TransactionRolledBackError("the commit would consume an unaccepted message"), False)
             if applied:
                 transaction.commit(self.transport.state.queues)
             else:

@@ -25,10 +25,13 @@ def parse(url: str) -> dict[str, Any]:
     """Return the connection's settings. Raises ValueError with a text for the user if the URL is invalid."""
     try:
         parts = urlsplit(url)
-        host, port, options = parts.hostname or "localhost", parts.port or 3306, parse_qsl(parts.query, keep_blank_values=True)
+        host = parts.hostname or "localhost"
+        port = parts.port or 3306
+        options = parse_qsl(parts.query, keep_blank_values=True)
     except ValueError:
         raise ValueError(_FORM) from None
-    user, database = unquote(parts.username or ""), unquote(parts.path[1:])
+    user = unquote(parts.username or "")
+    database = unquote(parts.path[1:])
     # Refuse a URL in which part of a password may have been parsed as a setting that appears in connection errors.
     is_ambiguous = parts.fragment or any(map(has_misplaced_parameter, (user, database))) or not HOST_NAME.fullmatch(host)
     if is_ambiguous or not re.fullmatch(r"/[^/@]+", parts.path):
@@ -79,7 +82,8 @@ def connect(settings: dict[str, Any]) -> Any:
 
 def _unverified_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     return context
 
 

@@ -43,7 +43,8 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
             if head:
                 await self.raw.execute("; ".join(head))
             query = await self.raw.prepare(last, name="")  # an unnamed statement works behind PgBouncer
-            rows, status = await query.fetch(), query.get_statusmsg()
+            rows = await query.fetch()
+            status = query.get_statusmsg()
         else:
             status = await self.raw.execute("; ".join([*head, last]))
         count = (status or "").rpartition(" ")[2]

@@ -126,7 +126,8 @@ class PsycopgDriver(PostgresqlDriver):
         return missing
 
     def _send(self, statements: Sequence[str], values: Sequence[Any] = ()) -> Result:
-        transformer, encoding = psycopg.adapt.Transformer(self.raw), self.raw.info.encoding
+        transformer = psycopg.adapt.Transformer(self.raw)
+        encoding = self.raw.info.encoding
         first, *pieces = "; ".join(statements).encode(encoding).split(b"?")
         script = [first]
         for value, piece in zip(values, pieces, strict=True):

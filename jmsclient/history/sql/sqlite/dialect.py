@@ -55,7 +55,8 @@ class SqliteDialect(Dialect[Driver]):
         return [RELEASE_SAVEPOINT]
 
     def claim_new(self, driver: Driver, key: Key, claim: Claim, now: float) -> Reply | None:
-        fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
+        fencing_token = int(now * 1_000_000)
+        lease_until = None if claim.lease is None else now + claim.lease
         values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if driver.execute(_CLAIM, values).count else None
 

@@ -59,7 +59,8 @@ class SqliteHistory(PagedHistory):
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), to_seconds(operation_timeout))
         self.display_url = f"sqlite:{file.path}"
-        writing, reading = partial(_lend_driver, file.transaction), partial(_lend_driver, file.locked)
+        writing = partial(_lend_driver, file.transaction)
+        reading = partial(_lend_driver, file.locked)
         self.notices = SqlNoticeBoard(namespace, writing=writing, reading=reading, now=lambda _: file.now())
         self.outbox: SqlOutbox = SqlOutbox(namespace, writing=writing, reading=reading, now=lambda _: file.now())
         self._parked_index = SqlParkedIndex(namespace, "", partial(_lend_driver, file.reading), lambda _: file.now())

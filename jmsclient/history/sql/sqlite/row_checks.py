@@ -16,7 +16,8 @@ from typing import Any
 from jmsclient.history.sql.rows import COLUMNS
 from jmsclient.system.sqlite_files import damage_error
 
-_TEXT, _NUMBER = (str,), (float, int)
+_TEXT = (str,)
+_NUMBER = (float, int)
 _TYPES: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("namespace", "trigger_id", "source", "id", "state", "token", "destination", "order_key", "text"), _TEXT),
     **dict.fromkeys(("name", "made_over", "left_by", "outcome", "reason", "owner", "decision", "decided_by"), (*_TEXT, NoneType)),
