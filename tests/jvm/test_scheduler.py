@@ -232,3 +232,14 @@ def test_every_message_is_consumed_once_in_any_order_of_events(seed):
             model.step(random.randrange(len(model.operations)))
     assert sorted(model.consumed) == list(range(40))
     assert len(model.ledger.records) <= 16
+
+
+def test_session_does_not_poll_while_its_consumer_closes():
+    model = Model(1)
+    [closing] = model.ledger.records
+    closing.session.consumer = "open"
+    model.scheduler.neglected()
+    model.request(1, steps=1)
+    assert (closing.must_close, model.polling) == (True, set())
+    model.step()
+    assert model.polling == {closing}
