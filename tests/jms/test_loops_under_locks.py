@@ -19,8 +19,8 @@ NOT_ON_MAIN = {
     "backends/jmsclient_embedded/store/delivery_journal.py",  # `forget` runs on the store's thread
     "backends/jmsclient_embedded/broker/executor.py",  # runs on the broker's thread or other non-main threads
     "backends/jmsclient_jvm/receivers/concurrent.py",  # `_poll` runs on the receiver's executor
-    "backends/jmsclient_jvm/receivers/concurrent_read_ahead.py",  # so does `_choose_mode`
-    "backends/jmsclient_jvm/receivers/read_ahead.py",  # commits run on executors, like all Java calls
+    "backends/jmsclient_jvm/receivers/concurrent_read_ahead.py",  # so does `_wind_down`
+    "backends/jmsclient_jvm/receivers/ordered_read_ahead.py",  # commits run on executors, like all Java calls
     "jmsclient/history/sql/watchdog.py",  # runs on the watchdog thread
     "jmsclient/supervisor/console.py",  # runs on the HTTP request threads
     "jmsclient/supervisor/slot.py",  # runs on the control socket and console threads
