@@ -96,3 +96,19 @@ def test_messages_with_same_structure_share_a_cached_layout() -> None:
     other = message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])
     assert len(other) == len(PLAIN)
     assert cache.find(other) is layout
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        pytest.param(BODIES[0], id="no properties"),
+        pytest.param(message(b"", b"", IDS[4], (NULL, NULL), False, 0, BODIES[0]), id="binary id"),
+        pytest.param(message(b"", b"", IDS[1], (TIMES[3], NULL), False, 0, BODIES[0]), id="absolute expiry"),
+        pytest.param(message(b"", b"", IDS[1], (NULL, NULL), False, 300, BODIES[0]), id="long properties"),
+        pytest.param(PLAIN.replace(b"\xa1\x04ID:1", b"\xa1\xffID:1"), id="id beyond its section"),
+        pytest.param(PLAIN.replace(b"\x00\x53\x75", b"\x00\x80" + (0x75).to_bytes(8)), id="long descriptor"),
+    ],
+)
+def test_layout_of_uncommon_form_is_not_cached(raw: bytes) -> None:
+    cache = LayoutCache()
+    assert cache.find(raw) is not cache.find(raw)

@@ -1,0 +1,34 @@
+"""A session chooses the receiver that the source, the default outcome or the broker needs."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from jmsclient.destination import Queue
+from jmsclient.transport.contract import ReceiverSpec
+from jmsclient_amqp import session
+
+NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": False}
+
+
+@pytest.mark.parametrize(
+    ("quirks", "queue_type", "spec", "expected"),
+    [
+        ({}, "quorum", {"kind": "topic"}, session.AmqpReceiver),
+        ({}, "stream", {}, session.StreamReceiver),
+        ({}, None, {"pre_settled": True, "default_outcome": "released"}, session.ReleasingReceiver),
+        ({"returns_uncounted": True}, "quorum", {}, session.QuorumReceiver),
+        ({"returns_uncounted": True}, "classic", {}, session.AmqpReceiver),
+        ({"keeps_returned": True}, None, {"kind": "topic"}, session.RedeliveringReceiver),
+        ({"keeps_returned": True}, None, {"kind": "durable"}, session.RedeliveringReceiver),
+        ({"keeps_returned": True}, None, {}, session.AmqpReceiver),
+        ({"peek_lock": True}, None, {}, session.LockedReceiver),
+    ],
+)
+def test_session_chooses_receiver(quirks, queue_type, spec, expected, monkeypatch):
+    amqp_session = session.AmqpSession(Mock(product=SimpleNamespace(**NO_QUIRKS | quirks)), None, transacted=False)
+    monkeypatch.setattr(amqp_session, "_source_queue", lambda *arguments: queue_type and SimpleNamespace(type=queue_type))
+    monkeypatch.setattr(expected, "__init__", lambda *arguments: None)
+    monkeypatch.setattr(expected, "open", lambda *arguments: None)
+    assert type(amqp_session.open_receiver(ReceiverSpec(destination=Queue("orders"), **spec), None, None)) is expected
