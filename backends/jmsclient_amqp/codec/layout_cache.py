@@ -22,6 +22,12 @@ If all messages differ, caching every layout would cost more than it saves.
 _FIELDS_THROUGH_CREATION_TIME: Final = 10
 """The number of fields in a properties section that ends with creation-time."""
 
+# AMQP's type codes. A name that ends in 8 has a one-byte size.
+_TIMESTAMP: Final = 0x83
+_STRING8: Final = 0xA1
+_LIST8: Final = 0xC0
+_MAP8: Final = 0xC1
+
 
 class MessageLayout(NamedTuple):
     """The parts of a message that are needed on arrival.
@@ -67,32 +73,42 @@ class LayoutCache:
         return layout
 
     def _cache_layout(self, raw: bytes, layout: MessageLayout) -> None:
-        """Cache the layout, with the bytes that determine it, if the message has the common form.
-
-        The common form has a string id, one-byte sizes in the sections before the body, and a single body section at the end.
-        """
-        _, _, properties, application, body, _, _ = layout.sections
+        """Cache the layout, with the bytes that determine it, if the message has the common form."""
         if layout.absolute_expiry is not None:
             return  # the expiry time differs from message to message
-        if not properties or not body or raw[properties] != 0xC0 or raw[properties + 3] != 0xA1 or skip(raw, body) != len(raw):
-            return
-        id_start = properties + 5
-        id_end = id_start + raw[properties + 4]
-        end = properties + 2 + raw[properties + 1]
-        timestamp_size = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
-        if id_end > end - timestamp_size:
-            return  # The message is malformed, so do not cache its layout.
-        struct_format = f"{id_start}s{id_end - id_start}x{end - timestamp_size - id_end}s{timestamp_size}x"
-        if application:
-            if raw[application] != 0xC1:
-                return
-            size = raw[application + 1]
-            struct_format += f"{application + 2 - end}s{size}x"
-            end = application + 2 + size
-        if end != body - 3:
-            return
-        unpacker = Struct(f"{struct_format}{8 if raw[body] >= 0xB0 and raw[body] & 0x10 else 5}s")
-        if unpacker.size <= len(raw):
+        unpacker = _layout_unpacker(raw, layout.sections)
+        if unpacker is not None and unpacker.size <= len(raw):
             if len(self._layouts) >= _MAX_LAYOUTS:
                 self._layouts.clear()
             self._layouts[len(raw)] = unpacker, unpacker.unpack_from(raw), layout
+
+
+def _layout_unpacker(raw: bytes, sections: Sections) -> Struct | None:
+    """Return a `Struct` that extracts the bytes that determine the layout, or None unless the message has the common form.
+
+    The common form has a string id, one-byte sizes in the sections before the body, and a single body section at the end.
+    """
+    _, _, properties, application, body, _, _ = sections
+    if not properties or not body:
+        return None
+    has_short_string_id = raw[properties] == _LIST8 and raw[properties + 3] == _STRING8
+    if not has_short_string_id or skip(raw, body) != len(raw):
+        return None
+    id_start = properties + 5
+    id_end = id_start + raw[properties + 4]
+    end = properties + 2 + raw[properties + 1]
+    ends_with_timestamp = raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == _TIMESTAMP
+    timestamp_size = 8 if ends_with_timestamp else 0
+    if id_end > end - timestamp_size:
+        return None  # The message is malformed.
+    struct_format = f"{id_start}s{id_end - id_start}x{end - timestamp_size - id_end}s{timestamp_size}x"
+    if application:
+        if raw[application] != _MAP8:
+            return None
+        size = raw[application + 1]
+        struct_format += f"{application + 2 - end}s{size}x"
+        end = application + 2 + size
+    if end != body - 3:
+        return None
+    body_has_four_byte_size = raw[body] >= 0xB0 and raw[body] & 0x10
+    return Struct(f"{struct_format}{8 if body_has_four_byte_size else 5}s")

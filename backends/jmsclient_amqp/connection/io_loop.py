@@ -185,6 +185,7 @@ class IoLoop:
         self._shut_down(error)
 
     def _run_once(self) -> None:
+        """Run the posted commands and the due timers, write the output, and wait for input until the next timer is due."""
         commands = self._commands
         for _ in range(len(commands)):
             command, first, second = commands.popleft()
@@ -201,14 +202,16 @@ class IoLoop:
         while self._after_writing and not self._write_blocked:
             self._after_writing.popleft()()
             self._write()
-        if self._stop_reason is not None:
-            return
-        timeout = MAX_POLL_TIMEOUT if due is None else min(max(due - now, 0.0), MAX_POLL_TIMEOUT)
+        if self._stop_reason is None:
+            self._wait_and_read(MAX_POLL_TIMEOUT if due is None else min(max(due - now, 0.0), MAX_POLL_TIMEOUT))
+
+    def _wait_and_read(self, timeout: float) -> None:
+        """Sleep until the socket is ready, a command is posted or `timeout` seconds have passed, and read any input."""
         if self._encrypted and self._connection.pending():  # type: ignore[attr-defined]
             timeout = 0.0
         self._sleep_number += 1
         self._asleep = True
-        if commands:
+        if self._commands:  # `post` sent no wakeup for a command that it added before `_asleep` was set
             timeout = 0.0
         ready = self._poll.poll(timeout * 1000)
         self._asleep = False

@@ -163,8 +163,7 @@ def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
     Raises ConfigurationError with the reason if there is none.
     """
     has_password = settings.username is not None and settings.password is not None
-    plain_is_unsafe = not (settings.tls or settings.loopback or settings.insecure_plain)
-    plain_refused = False
+    allows_plain = settings.tls or settings.loopback or settings.insecure_plain
     for name in settings.mechanisms:
         if name not in offered:
             continue
@@ -172,21 +171,24 @@ def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
             return External(settings)
         if name.startswith("SCRAM-") and has_password:
             return Scram(settings, name)
-        if name == "PLAIN" and has_password:
-            if not plain_is_unsafe:
-                return Plain(settings)
-            plain_refused = True
+        if name == "PLAIN" and has_password and allows_plain:
+            return Plain(settings)
         if name == "ANONYMOUS" and (not has_password or settings.mechanisms == (name,)):
             return Anonymous(settings)
-    if plain_refused:
-        raise ConfigurationError(
+    raise _no_mechanism_error(settings, offered, has_password=has_password)
+
+
+def _no_mechanism_error(settings: Settings, offered: tuple[str, ...], *, has_password: bool) -> ConfigurationError:
+    """Return the error that explains why none of the offered mechanisms can be used."""
+    if has_password and "PLAIN" in offered and "PLAIN" in settings.mechanisms:
+        return ConfigurationError(
             f"{settings.peer} only accepts the password in clear text (SASL PLAIN) over a connection without TLS; "
             "use amqps://, or add ?insecure_plain=yes"
         )
     offered_names = ", ".join(offered) or "nothing"
     if not has_password and any(name == "PLAIN" or name.startswith("SCRAM-") for name in offered):
-        raise ConfigurationError(f"{settings.peer} requires a user name and a password (it offers {offered_names})")
+        return ConfigurationError(f"{settings.peer} requires a user name and a password (it offers {offered_names})")
     if "EXTERNAL" in offered and settings.mechanisms == ("EXTERNAL",):
-        raise ConfigurationError("SASL EXTERNAL requires a client certificate: add ?cert_file=FILE&key_file=FILE")
+        return ConfigurationError("SASL EXTERNAL requires a client certificate: add ?cert_file=FILE&key_file=FILE")
     allowed = ", ".join(settings.mechanisms)
-    raise ConfigurationError(f"{settings.peer} offers {offered_names} for authentication; this endpoint can use {allowed}")
+    return ConfigurationError(f"{settings.peer} offers {offered_names} for authentication; this endpoint can use {allowed}")

@@ -122,11 +122,10 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
     in_doubt = [ids[index] for index in batch.indices(confirmed=False)]
     confirmed_or_in_doubt = {*confirmed, *in_doubt}
     unsent = [message_id for message_id in ids if message_id not in confirmed_or_in_doubt]
-    stall_reason = "did not read enough data" if batch.backpressured else "gave no credit"
     refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
     cause = None if refused is None else permanent_rejection(name, refused.condition)
     if batch.error is not None:
-        if not confirmed and not in_doubt and refused is None:
+        if not confirmed_or_in_doubt and refused is None:
             return batch.error
         text = f"{name}: {batch.error}"
     elif exchange and refused is not None and refused.code == RELEASED:
@@ -135,21 +134,27 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
     elif refused is not None:
         text = f"{name}: the broker {_describe_outcome(refused)}"
         is_queue_full = refused.condition is not None and refused.condition.name == "amqp:resource-limit-exceeded"
-        if is_queue_full and not confirmed and not in_doubt:
+        if is_queue_full and not confirmed_or_in_doubt:
             return ResourceAllocationError(text)
-    elif batch.blocked:
-        text = f"{name}: {BLOCKS_PUBLISHERS}; {len(unsent)} messages were not sent, and {len(in_doubt)} are unconfirmed"
+    elif batch.blocked or (batch.cancelled and not in_doubt):
+        text = f"{name}: {_describe_stall(batch, unsent=len(unsent), in_doubt=len(in_doubt))}"
         if not batch.written:
             return ResourceAllocationError(text)
-    elif batch.cancelled and not batch.written:
-        return ResourceAllocationError(f"{name}: the broker {stall_reason} in time, so nothing was sent")
-    elif batch.cancelled and not in_doubt:
-        text = f"{name}: the broker {stall_reason} in time for the remaining messages"
     else:
         text = f"{name}: no confirmation within {confirm_timeout} s"
     error = SendError(text, confirmed=confirmed, in_doubt=in_doubt, unsent=unsent)
     error.__cause__ = batch.error or cause
     return error
+
+
+def _describe_stall(batch: SendBatch, *, unsent: int, in_doubt: int) -> str:
+    """Explain why the broker did not take the whole batch before the send was cancelled."""
+    if batch.blocked:
+        return f"{BLOCKS_PUBLISHERS}; {unsent} messages were not sent, and {in_doubt} are unconfirmed"
+    reason = "did not read enough data" if batch.backpressured else "gave no credit"
+    if batch.written:
+        return f"the broker {reason} in time for the remaining messages"
+    return f"the broker {reason} in time, so nothing was sent"
 
 
 def _describe_outcome(outcome: PeerOutcome) -> str:

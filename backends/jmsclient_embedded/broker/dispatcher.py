@@ -130,17 +130,20 @@ class Dispatcher:
         wall = self._clock.wall() if queue.expiring else 0.0
         if len(ready_consumers) == 1:
             self._dispatch_to(ready_consumers[0], dispatch_queue, wall)
-            return
+        else:
+            self._dispatch_in_rounds(dispatch_queue, wall)
+
+    def _dispatch_in_rounds(self, dispatch_queue: DispatchQueue, wall: float) -> None:
+        """Share the messages among several consumers. A consumer that can take none of them is skipped, but keeps its place."""
+        queue = dispatch_queue.queue
+        ready_consumers = dispatch_queue.ready_consumers
         skipped: list[BrokerConsumer] = []
         share = round_remaining = 0
         while ready_consumers and queue.stats.visible:
             if not round_remaining:  # start a new round, with equal shares of the remaining messages
                 round_remaining = len(ready_consumers)
-                share = (
-                    queue.stats.visible
-                    if round_remaining == 1
-                    else min(MAX_FAIR_BATCH, max(1, queue.stats.visible // round_remaining))
-                )
+                visible = queue.stats.visible
+                share = visible if round_remaining == 1 else min(MAX_FAIR_BATCH, max(1, visible // round_remaining))
             round_remaining -= 1
             consumer = ready_consumers.popleft()
             assigned, expired = queue.take(consumer.owner, min(consumer.demand, share), wall)
@@ -149,7 +152,8 @@ class Dispatcher:
             if assigned:
                 consumer.demand -= len(assigned)
                 self._deliver(consumer, assigned)
-            if skipped and (expired or (assigned and consumer.pre_settled is not None)):
+            has_removed_messages = expired or (assigned and consumer.pre_settled is not None)
+            if skipped and has_removed_messages:
                 # Retry the skipped consumers: a removed message may have unblocked its unit of order (IF-34).
                 ready_consumers.extendleft(reversed(skipped))
                 skipped.clear()

@@ -113,15 +113,7 @@ class Topics:
 
         Raises IllegalStateError if the subscription is in use in a way that excludes this consumer.
         """
-        if spec.kind == "topic":
-            name = f"{next(self._dispatcher.id_counter)}"
-        else:
-            if not spec.name or not spec.name.strip():
-                raise InvalidDestinationError(f"{display_name(spec.destination)}: a {spec.kind} subscription needs a name")
-            for text in (spec.name, client_id or ""):
-                if not is_valid_name(text):
-                    raise InvalidDestinationError(f"{text!r}: control characters and surrogates are not allowed in names")
-            name = f"{spec.kind}{SEPARATOR}{client_id or ''}{SEPARATOR}{spec.name}"
+        name = self._internal_name(spec, client_id)
         requested = SubscriptionDefinition(
             topic=spec.destination.name,
             name=spec.name or name,
@@ -144,6 +136,17 @@ class Topics:
             if durable:
                 self.on_durable_created(subscription)
         return subscription.dispatch_queue
+
+    def _internal_name(self, spec: ReceiverSpec, client_id: str | None) -> str:
+        """Return the subscription's part of its queue's name. Raises InvalidDestinationError for a missing or invalid name."""
+        if spec.kind == "topic":
+            return f"{next(self._dispatcher.id_counter)}"
+        if not spec.name or not spec.name.strip():
+            raise InvalidDestinationError(f"{display_name(spec.destination)}: a {spec.kind} subscription needs a name")
+        for text in (spec.name, client_id or ""):
+            if not is_valid_name(text):
+                raise InvalidDestinationError(f"{text!r}: control characters and surrogates are not allowed in names")
+        return f"{spec.kind}{SEPARATOR}{client_id or ''}{SEPARATOR}{spec.name}"
 
     def _new_queue_name(self, requested: SubscriptionDefinition, name: str) -> str:
         """Return an unused queue name for a subscription. A deleted subscription keeps its name while its messages are held."""

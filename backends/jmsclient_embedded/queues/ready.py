@@ -115,25 +115,31 @@ class ReadyMessages:
     def take(self, max_count: int, owner_number: int, wall: float) -> tuple[Sequence[QueueEntry | PlainContent], list[QueueEntry]]:
         """Remove up to `max_count` messages for an owner. Returns them and the expired messages that were found on the way.
 
-        This is a hot path. It has a shortcut for when all messages are new, have one priority, never expire and exclude no owner.
+        This is a hot path. In the usual case, all messages are new, have one priority, never expire and exclude no owner.
         """
-        if self._unrestricted and self._priority_mask:
-            level = self._priority_mask.bit_length() - 1
-            new = self._new[level]
-            if self._priority_mask == 1 << level and not self._requeued[level]:
-                assigned: list[QueueEntry | PlainContent] = []
-                while new and len(assigned) < max_count:
-                    first = new.popleft()
-                    if type(first) is Texts:
-                        assigned += first.take(max_count - len(assigned))
-                        if first.remaining:
-                            new.appendleft(first)
-                    else:
-                        assigned.append(first)  # type: ignore[arg-type]  # `first` is never a `Texts` batch here
-                if not new:
-                    self._priority_mask = 0
-                return assigned, []
-        assigned = []
+        level = self._priority_mask.bit_length() - 1
+        has_one_priority = self._priority_mask and self._priority_mask == 1 << level
+        if not has_one_priority or not self._unrestricted or self._requeued[level]:
+            return self._take_checking_each(max_count, owner_number, wall)
+        new = self._new[level]
+        assigned: list[QueueEntry | PlainContent] = []
+        while new and len(assigned) < max_count:
+            first = new.popleft()
+            if type(first) is Texts:
+                assigned += first.take(max_count - len(assigned))
+                if first.remaining:
+                    new.appendleft(first)
+            else:
+                assigned.append(first)  # type: ignore[arg-type]  # `first` is never a `Texts` batch here
+        if not new:
+            self._priority_mask = 0
+        return assigned, []
+
+    def _take_checking_each(
+        self, max_count: int, owner_number: int, wall: float
+    ) -> tuple[Sequence[QueueEntry | PlainContent], list[QueueEntry]]:
+        """Take messages in the general case: merge each priority's new and requeued messages, and check expiry and exclusion."""
+        assigned: list[QueueEntry | PlainContent] = []
         expired: list[QueueEntry] = []
         excluded: list[QueueEntry] = []
         while self._priority_mask and len(assigned) < max_count:
