@@ -53,7 +53,8 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
     for name in parameters:
         if name not in ALLOWED:
             raise ConfigurationError(f"unknown parameter {name!r} of an embedded: URL; allowed: {', '.join(ALLOWED)}")
-    store, url_parameters = parameters.get("store"), UrlParameters(parameters)
+    store = parameters.get("store")
+    url_parameters = UrlParameters(parameters)
     attach = url_parameters.boolean("attach", default=False)
     if attach and store is None:
         raise ConfigurationError("attach=yes without a store: only a store is shared between processes; add store=FILE")

@@ -25,7 +25,8 @@ class DeadLetterRoutes:
         Raises:
             JmsClientError: The broker refused the query or did not answer.
         """
-        product, queues = self._context.product, self._context.queues
+        product = self._context.product
+        queues = self._context.queues
         if isinstance(queues, DeclaredQueues):
             return self._rabbitmq_queue_for(queues, unquote(address.removeprefix(product.address_format.queue_prefix)))
         match product.provider:

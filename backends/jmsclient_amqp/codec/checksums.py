@@ -18,7 +18,8 @@ _MAX_CHECKED_BYTES: Final = 1 << 29
 
 def bare_message(content: AmqpContent) -> memoryview:
     """Return the encoded message without its header and annotations, which a broker may change."""
-    raw, sections = content.encoded(), content.sections
+    raw = content.encoded()
+    sections = content.sections
     offset = sections.annotations or sections.header
     return memoryview(raw)[skip(raw, offset) if offset else 0 :]
 
@@ -28,7 +29,8 @@ def may_have_checksum(content: AmqpContent, checksum: int) -> bool:
 
     The answer is also True if there are too many orders to try.
     """
-    raw, offset = content.encoded(), content.sections.annotations
+    raw = content.encoded()
+    offset = content.sections.annotations
     try:
         entries = [key + value for key, value in split_map(raw, offset).values()]
     except MessageFormatError:
@@ -36,5 +38,6 @@ def may_have_checksum(content: AmqpContent, checksum: int) -> bool:
     if factorial(len(entries)) > min(_MAX_ORDERS, _MAX_CHECKED_BYTES // len(raw)):
         return True
     end = skip(raw, offset) if entries else 0
-    before, after = crc32(raw[: end - sum(map(len, entries))]), raw[end:]
+    before = crc32(raw[: end - sum(map(len, entries))])
+    after = raw[end:]
     return any(crc32(after, crc32(b"".join(order), before)) == checksum for order in permutations(entries))

@@ -23,7 +23,14 @@ _BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
 _HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
 """The annotations that duplicate a JMS header or add a detail to it, such as the type of a destination."""
 _STRING_CODES: Final = (0xA1, 0xB1)
-_MESSAGE_ID, _USER_ID, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY_TIME, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
+_MESSAGE_ID = 0
+_USER_ID = 1
+_TO = 2
+_REPLY_TO = 4
+_CONTENT_TYPE = 6
+_EXPIRY_TIME = 8
+_REPLY_TO_GROUP = 12
+_FIELD_COUNT = 13
 
 
 class MessageCopy:
@@ -53,7 +60,8 @@ class MessageCopy:
 
     def readdress(self, address: str, fallback_id: bytes) -> None:
         """Set the destination and remove the expiry. The encoded `fallback_id` is used if the message has no id."""
-        self._fields[_TO], self._fields[_EXPIRY_TIME] = text(address), NULL
+        self._fields[_TO] = text(address)
+        self._fields[_EXPIRY_TIME] = NULL
         del self._header[2:]
         if self._fields[_MESSAGE_ID] == NULL:
             self._fields[_MESSAGE_ID] = fallback_id

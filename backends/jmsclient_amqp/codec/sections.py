@@ -65,7 +65,8 @@ class Sections(NamedTuple):
 
 _unpack_section_start = Struct(">IB").unpack_from  # reads a section's descriptor and constructor, then a one-byte size
 _unpack_u32 = Struct(">I").unpack_from
-_PROPERTIES_LIST, _APPLICATION_MAP = 0x005373C0, 0x005374C1
+_PROPERTIES_LIST = 0x005373C0
+_APPLICATION_MAP = 0x005374C1
 # The first bytes of a short data section, and of an amqp-value section with a short string.
 _SHORT_BODIES = (0x005375A0, 0x005377A1)
 _LONG_BODIES = (0x005375B0, 0x005377B1)

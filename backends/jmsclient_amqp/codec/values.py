@@ -85,7 +85,8 @@ def split_map(raw: bytes, offset: int) -> dict[str, tuple[bytes, bytes]]:
 
 def read_each(parts: list[bytes]) -> list[Any]:
     """Decode each value. Invalid text gets replacement characters, and any other invalid value becomes None."""
-    values, budget = [], ElementBudget()
+    values = []
+    budget = ElementBudget()
     for part in parts:
         try:
             values.append(read(part, 0, budget)[0])
@@ -99,7 +100,8 @@ def _split(raw: bytes, offset: int, codes: tuple[int, int]) -> list[bytes]:
     if raw[offset] not in codes:
         raise MessageFormatError(f"byte {offset}: a section of the message has the wrong type")
     width = 1 if raw[offset] == codes[0] else 4
-    start, parts = offset + 1 + 2 * width, []
+    start = offset + 1 + 2 * width
+    parts = []
     count = int.from_bytes(raw[start - width : start])
     try:
         end = skip(raw, offset)

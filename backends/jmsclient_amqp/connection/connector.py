@@ -55,7 +55,8 @@ def try_addresses(
         if remaining is not None and remaining <= 0:
             break
         share = None if remaining is None else remaining / untried_count
-        address_deadline, speaks_amqp = clock.deadline(share), threading.Event()
+        address_deadline = clock.deadline(share)
+        speaks_amqp = threading.Event()
         try:
             connection = _connect_address(addresses[-untried_count], share)
         except OSError as error:
@@ -227,7 +228,8 @@ class _SaslHandshake:
 
     def _wrong_protocol_error(self) -> JmsClientError:
         """Return an error that names the protocol that the peer appears to speak instead of AMQP 1.0."""
-        peer, data = self._settings.peer, bytes(self._buffer[:64])
+        peer = self._settings.peer
+        data = bytes(self._buffer[:64])
         if data[:5] == b"HTTP/" or data.lower().startswith((b"<!doctype", b"<html")):
             return ConfigurationError(
                 f"{peer} speaks HTTP on that port: it is a web server or a broker's console; use the broker's AMQP port"

@@ -226,7 +226,8 @@ class IoLoop:
 
     def _read(self) -> None:
         """Read up to `MAX_READ_BYTES`, then notify the transport once, so that waiting threads are woken once per batch."""
-        engine, encrypted = self.engine, self._encrypted
+        engine = self.engine
+        encrypted = self._encrypted
         bytes_read = 0
         failure: Exception | None = None
         try:

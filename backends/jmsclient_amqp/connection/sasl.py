@@ -95,7 +95,9 @@ class Scram(Mechanism):
             return b""
         attributes = _attributes(challenge)
         try:
-            nonce, salt, rounds = attributes["r"], base64.b64decode(attributes["s"], validate=True), int(attributes["i"])
+            nonce = attributes["r"]
+            salt = base64.b64decode(attributes["s"], validate=True)
+            rounds = int(attributes["i"])
         except (KeyError, ValueError):
             raise ConfigurationError(f"the broker's first SASL {self.name} challenge cannot be read") from None
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):

@@ -228,7 +228,10 @@ class Engine(AmqpEndpoint):
         Raises EngineError if the peer violated the protocol. `pending` then returns a close frame with the reason.
         """
         self._heartbeats.data_received = True
-        offset, end, view, fast_paths = 0, self._buffered + count, self._buffer, self.fast_paths
+        offset = 0
+        end = self._buffered + count
+        view = self._buffer
+        fast_paths = self.fast_paths
         self._buffered = 0
         try:
             if not self._header_received:
@@ -247,7 +250,8 @@ class Engine(AmqpEndpoint):
 
     def _keep_partial_frame(self, offset: int, end: int) -> None:
         """Move an incomplete frame to the start of the buffer, and enlarge the buffer if the whole frame would not fit."""
-        rest, old = end - offset, self._buffer
+        rest = end - offset
+        old = self._buffer
         if (
             rest >= 4
             and self._header_received

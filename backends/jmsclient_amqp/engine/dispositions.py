@@ -74,7 +74,9 @@ class Dispositions:
 
     def settle(self, is_receiver: bool, numbers: list[int], state: bytes) -> None:
         """Settle the deliveries in `numbers`, with one frame per consecutive range."""
-        first, last, count = numbers[0], numbers[-1], len(numbers)
+        first = numbers[0]
+        last = numbers[-1]
+        count = len(numbers)
         if last - first == count - 1 and (count < 3 or numbers == list(range(first, last + 1))):
             self._write(is_receiver, first, last, state)
             return
@@ -133,7 +135,8 @@ class Dispositions:
         """
         size = self._frame_layout.size
         first = expected = unwrap_serial(int.from_bytes(view[offset + 16 : offset + 20], "big"), self.next_number)
-        prefix, suffix = self._frame_prefix, self._frame_suffix
+        prefix = self._frame_prefix
+        suffix = self._frame_suffix
         for frame_prefix, first_id, last_type, last_id, frame_suffix in self._frame_layout.iter_unpack(
             view[offset : end - (end - offset) % size]
         ):

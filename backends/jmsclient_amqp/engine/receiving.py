@@ -264,7 +264,10 @@ class ReceivingLink(Link):
         """
         if self._parts or self.local_state is CLOSED:
             return offset
-        session, unpack, payload_offset, unpackers = self.session, self._unpack_prefix, self._payload_offset, self._unpackers
+        session = self.session
+        unpack = self._unpack_prefix
+        payload_offset = self._payload_offset
+        unpackers = self._unpackers
         expected_prefix, expected_tag, expected_suffix = self._template
         messages: list[bytes] = []
         add = messages.append

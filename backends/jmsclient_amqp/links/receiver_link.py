@@ -85,7 +85,8 @@ class ReceiverLink:
 
     def attach(self, future: SignalSafeFuture[None]) -> None:
         """Send the first attach. Raises EngineError if the broker allows no more links or sessions."""
-        context, spec = self._context, self._spec
+        context = self._context
+        spec = self._spec
         try:
             name = self._name = context.link_name("receiver") if spec.name is None else context.link_names.acquire(spec)
         except IllegalStateError as error:
@@ -98,7 +99,9 @@ class ReceiverLink:
 
     def check_attach(self) -> JmsClientError | None:
         """Handle the broker's response to the first attach, if it has arrived. Return an error if the link must end."""
-        endpoint, spec, future = self.endpoint, self._spec, self.attaching
+        endpoint = self.endpoint
+        spec = self._spec
+        future = self.attaching
         assert future is not None
         if self.own_session is not None and self.own_session.remote_closed:  # some brokers refuse a link by ending its session
             condition, self.own_session = self.own_session.condition, None

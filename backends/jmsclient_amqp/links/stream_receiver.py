@@ -110,7 +110,8 @@ class StreamReceiver(RedeliveringReceiver):
 
     def _is_unexpected(self, offset: int, content: AmqpContent, checksum: int) -> bool:
         """Return whether a message shows that this is not the stream that an earlier link has read."""
-        position, last = self._position, self._position.last
+        position = self._position
+        last = self._position.last
         if last is None:
             return False
         if self._expected_offset is not None and offset < self._expected_offset:
@@ -138,7 +139,8 @@ class StreamReceiver(RedeliveringReceiver):
         """Attach the link again, at the beginning of the stream. `dropped` messages have used credit without being delivered."""
         self._warn(f"{evidence}, so the stream was deleted and created again; it is read from its beginning")
         self._position.restart(self._context.clock.wall())
-        self._expected_offset, self._awaits_known_message = None, False
+        self._expected_offset = None
+        self._awaits_known_message = False
         for deliveries in (self._held, self._offsets, self._released_locally):
             deliveries.clear()
         self._report_position()

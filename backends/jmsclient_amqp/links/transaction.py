@@ -182,7 +182,8 @@ class AmqpTransaction:
                 future.fail(error)
 
     def _discharge(self, future: SignalSafeFuture[None] | None, fail: bool) -> None:
-        link, transaction_id = self.link, self._id
+        link = self.link
+        transaction_id = self._id
         assert link is not None
         assert transaction_id is not None
         if link.credit < 1:

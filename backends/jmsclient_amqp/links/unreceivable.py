@@ -106,7 +106,8 @@ class UnreceivableDeliveries:
         pending, self._pending = self._pending, {}
         if self._link.local_state is not OPEN:
             return
-        product, address = self._context.product, self._spec.destination.address
+        product = self._context.product
+        address = self._spec.destination.address
         for number, (reason, message_id, persistent) in pending.items():
             if queue is not None and (persistent or product.dead_letters_non_persistent):
                 self._link.settle([number], state_of(Outcome(verb=Verb.DEAD_LETTER, reason=reason), product))
@@ -121,7 +122,8 @@ class UnreceivableDeliveries:
 
 def _identify(start: bytes) -> tuple[str | None, bool]:
     """Read the message id and the durable flag from the first bytes of a message, as far as they are intact."""
-    persistent, offset = False, 0
+    persistent = False
+    offset = 0
     with suppress(MessageFormatError, IndexError):
         for _ in range(HEADER, PROPERTIES + 1):
             code, offset = read(start, offset + 1)

@@ -43,7 +43,8 @@ def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Obs
         receiver.settle([message], ACCEPT)
     counts = [header.delivery_count or 0 for header in headers]
     flags = [header.first_acquirer for header in headers]
-    failures, after_release = counts[:3], counts[3]
+    failures = counts[:3]
+    after_release = counts[3]
     uses_flag = failures == [0, 0, 0] and flags == [True, False, False, False]
     exact = failures == [0, 1, 2] and after_release == 2
     kind = "exact" if exact else "derived" if uses_flag else "none"

@@ -72,7 +72,8 @@ def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:
     creates on first use, and a temporary queue.
     """
     if request.error_queue is not None:
-        harness.dead_letter_queue, harness.owns_dead_letter_queue = Queue(request.error_queue), False
+        harness.dead_letter_queue = Queue(request.error_queue)
+        harness.owns_dead_letter_queue = False
     if request.queue is not None:
         harness.queue = Queue(request.queue)
         _check_empty(harness)
@@ -83,7 +84,9 @@ def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:
         administration.create_queue(
             harness.queue.name, redelivery_limit=_REDELIVERY_LIMIT, error_destination=dead_letter_queue.name
         )
-        harness.dead_letter_queue, harness.owns_dead_letter_queue, harness.administration = dead_letter_queue, True, administration
+        harness.dead_letter_queue = dead_letter_queue
+        harness.owns_dead_letter_queue = True
+        harness.administration = administration
         return
     try:
         harness.send()

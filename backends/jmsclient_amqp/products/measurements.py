@@ -78,7 +78,8 @@ def read_measurements(path: str | None) -> Measurements:
         ) from error
     if not isinstance(document, dict) or document.get("format") != FORMAT:
         raise ConfigurationError(f"capabilities={path}: expected a file written by `jmsclient probe`, format {FORMAT}")
-    capabilities, quirks = document.get("capabilities", {}), document.get("habits", {})
+    capabilities = document.get("capabilities", {})
+    quirks = document.get("habits", {})
     for part, known in ((capabilities, _capability_types()), (quirks, dict.fromkeys(QUIRKS, bool))):
         _check(path, part, known)
     broker = document.get("broker")

@@ -73,7 +73,8 @@ def parse_response(hello: Mapping[str, Any]) -> tuple[Peer, Capabilities]:
 
 def check_protocol(hello: Mapping[str, Any], peer_name: str) -> None:
     """Raise StoreInUseError unless the peer uses the same product and protocol version."""
-    product, protocol = hello.get("product"), hello.get("protocol")
+    product = hello.get("product")
+    protocol = hello.get("protocol")
     if product != PRODUCT or protocol != PROTOCOL:
         raise StoreInUseError(
             f"the {peer_name} speaks {product!r}, protocol {protocol!r}, and this side {PRODUCT!r}, protocol {PROTOCOL}: "

@@ -218,7 +218,8 @@ def _split_into_chunks(pieces: list[bytes]) -> Iterator[list[bytes]]:
     for encoded_message in pieces:
         if chunk and size + len(encoded_message) > SEND_BYTES:
             yield chunk
-            chunk, size = [], 0
+            chunk = []
+            size = 0
         chunk.append(encoded_message)
         size += len(encoded_message)
     if chunk:

@@ -131,7 +131,9 @@ def _encode_batches(tagged: list[_TaggedDelivery]) -> Iterator[tuple[list[object
         piece = envelope.encode(arrival.content)
         if pieces and size + len(piece) > BATCH_BYTES:
             yield headers, pieces
-            headers, pieces, size = [], [], 0
+            headers = []
+            pieces = []
+            size = 0
         headers.append(_message_header(tag, arrival, settled))
         pieces.append(piece)
         size += len(piece)

@@ -288,7 +288,8 @@ class Catalogue:
             )
 
     def _remove(self, destination: Destination, discard: Callable[[DispatchQueue], None]) -> None:
-        route, dispatch_queues = self.existing(destination), self.queues_of(destination)
+        route = self.existing(destination)
+        dispatch_queues = self.queues_of(destination)
         self._apply_settings(route, [dispatch_queue.queue for dispatch_queue in dispatch_queues], QueueSettings(), None)
         if isinstance(route, TopicRoute):
             for subscription in tuple(route.subscriptions.values()):

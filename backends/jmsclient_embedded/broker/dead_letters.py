@@ -133,7 +133,8 @@ class DeadLetterRouter:
         self, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], reason: str, properties: Mapping[str, PropertyValue]
     ) -> None:
         """Append messages to their queue's error destination, or discard them if it has none (transition T15)."""
-        address, target = dispatch_queue.destination.address, dispatch_queue.queue.settings.error_destination
+        address = dispatch_queue.destination.address
+        target = dispatch_queue.queue.settings.error_destination
         if target is None:
             self._store_writer.delete(entries)
             dispatch_queue.queue.stats.discarded += len(entries)
@@ -157,7 +158,8 @@ class DeadLetterRouter:
         reason: str,
         properties: Mapping[str, PropertyValue],
     ) -> None:
-        target_queue, now = self._get_queue(target), self._clock.wall()
+        target_queue = self._get_queue(target)
+        now = self._clock.wall()
         time_to_live = target_queue.settings.time_to_live_override
 
         def copy(entry: QueueEntry) -> Content:

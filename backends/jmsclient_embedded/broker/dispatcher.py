@@ -74,7 +74,8 @@ class Dispatcher:
         An error destination has no limit unless one was set explicitly. A queue that is its own error destination never has a
         limit, because its messages have nowhere else to go.
         """
-        settings, name = dispatch_queue.settings, dispatch_queue.queue.name
+        settings = dispatch_queue.settings
+        name = dispatch_queue.queue.name
         if settings.error_destination == name:
             return -1
         limit = settings.redelivery_limit
@@ -124,7 +125,8 @@ class Dispatcher:
 
     def dispatch(self, dispatch_queue: DispatchQueue) -> None:
         """Assign a queue's visible messages round-robin to the consumers that have demand (transition T10)."""
-        queue, ready_consumers = dispatch_queue.queue, dispatch_queue.ready_consumers
+        queue = dispatch_queue.queue
+        ready_consumers = dispatch_queue.ready_consumers
         if not ready_consumers or not queue.stats.visible or dispatch_queue.consumption_paused:
             return
         wall = self._clock.wall() if queue.expiring else 0.0
@@ -187,12 +189,14 @@ class Dispatcher:
             dispatch_queue.ready_consumers.remove(consumer)
 
     def _deliver(self, consumer: BrokerConsumer, entries: list[QueueEntry]) -> None:
-        receiver, outbox = consumer.receiver, consumer.outbox
+        receiver = consumer.receiver
+        outbox = consumer.outbox
         settled = consumer.pre_settled
         if settled is not None and settled.error is not None:
             self._refuse(consumer, entries, settled.error)
             return
-        allocate, is_settled = Arrival.__new__, settled is not None
+        allocate = Arrival.__new__
+        is_settled = settled is not None
         for entry in entries:  # hot path: assigning attributes is five times faster than a constructor call with keywords
             arrival = allocate(Arrival)
             arrival.receiver = receiver

@@ -56,7 +56,8 @@ class ConsumerLifecycle:
         owner = MessageOwner(
             dispatch_queue.queue, number, f"{kind}-{number}", selector, transacted=broker_session.transaction is not None
         )
-        owner.transaction, owner.process = broker_session.transaction, broker_session.process
+        owner.transaction = broker_session.transaction
+        owner.process = broker_session.process
         browse_cursor = dispatch_queue.queue.snapshot() if is_browser else None
         consumer = BrokerConsumer(
             dispatch_queue, owner, broker_session, receiver, sink, pre_settled=pre_settled, browse_cursor=browse_cursor
@@ -115,7 +116,8 @@ class ConsumerLifecycle:
             callback()
 
     def _transfer_to_session(self, consumer: BrokerConsumer) -> None:
-        broker_session, owner = consumer.broker_session, consumer.owner
+        broker_session = consumer.broker_session
+        owner = consumer.owner
         if consumer not in broker_session.consumers:
             return
         broker_session.consumers.discard(consumer)

@@ -143,7 +143,8 @@ class Settler:
 
         Returns the withdrawn demand plus the number of undelivered messages.
         """
-        dispatch_queue, demand = consumer.dispatch_queue, consumer.demand
+        dispatch_queue = consumer.dispatch_queue
+        demand = consumer.demand
         dispatch_queue.withdraw(consumer)
         unsent = take_undelivered(consumer)
         sent = [arrival.tag for arrival in arrivals if not arrival.settled and arrival.tag.delivery is arrival]

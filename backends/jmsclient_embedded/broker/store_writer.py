@@ -289,7 +289,8 @@ def _insert(
     changes: Changes, dispatch_queue: DispatchQueue, entries: Sequence[QueueEntry], columns: Sequence[Columns | None]
 ) -> None:
     """Add the rows of the stored `entries` to `changes`, grouped by the column values that they share."""
-    name, inserts = dispatch_queue.queue.name, changes.inserts
+    name = dispatch_queue.queue.name
+    inserts = changes.inserts
     rows: list[Row] = []
     last_head, count = None, 0
     for entry, row in zip(entries, columns, strict=True):

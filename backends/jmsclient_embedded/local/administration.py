@@ -92,7 +92,8 @@ class EmbeddedAdministration(Administration):
         self._call(reset)
 
     def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
-        resolved, selection = parse_destination(destination), compile_selector(selector)
+        resolved = parse_destination(destination)
+        selection = compile_selector(selector)
         if state is not None and state not in STATE_NAMES:
             raise ConfigurationError(f"state={state!r}: expected one of {', '.join(STATE_NAMES)}")
 
@@ -175,11 +176,9 @@ class EmbeddedAdministration(Administration):
         *,
         message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
-        resolved, target_destination, selection = (
-            parse_destination(destination),
-            parse_destination(target),
-            compile_selector(selector),
-        )
+        resolved = parse_destination(destination)
+        target_destination = parse_destination(target)
+        selection = compile_selector(selector)
         checked_target(resolved, target_destination)
         ids = _checked_ids(message_ids)
 
@@ -202,7 +201,9 @@ class EmbeddedAdministration(Administration):
     def delete(
         self, destination: DestinationLike, selector: str | None = None, *, message_ids: Sequence[str] | None = None
     ) -> ManagementResult:
-        resolved, selection, ids = parse_destination(destination), compile_selector(selector), _checked_ids(message_ids)
+        resolved = parse_destination(destination)
+        selection = compile_selector(selector)
+        ids = _checked_ids(message_ids)
         if selection is None and ids is None:
             raise ConfigurationError("delete: give a selector or message_ids; to delete everything, use drain")
         return self._call_and_flush(
@@ -219,7 +220,8 @@ class EmbeddedAdministration(Administration):
 
     def _require_consumption_paused(self, resolved: Destination, operation: str) -> list[DispatchQueue]:
         catalogue = self._broker.catalogue
-        route, dispatch_queues = catalogue.existing(resolved), catalogue.queues_of(resolved)
+        route = catalogue.existing(resolved)
+        dispatch_queues = catalogue.queues_of(resolved)
         flags = (route.flags, *route.inherited_pauses)
         if not any(pauses.consumption for pauses in flags):
             raise IllegalStateError(
@@ -300,7 +302,8 @@ class EmbeddedAdministration(Administration):
             raise InvalidDestinationError(
                 f"{display_name(resolved)}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker"
             )
-        catalogue, queue_settings = self._broker.catalogue, _settings(settings)
+        catalogue = self._broker.catalogue
+        queue_settings = _settings(settings)
         define = catalogue.define_topic if isinstance(resolved, Topic) else catalogue.define_queue
         self._call_and_flush(lambda: define(resolved.name, queue_settings))
 

@@ -65,7 +65,8 @@ class EmbeddedReceiver(Receiver):
             broker.flush(deadline)
 
     def _resolve_queue(self, spec: ReceiverSpec) -> DispatchQueue:
-        broker, transport = self._broker, self._session.transport
+        broker = self._broker
+        transport = self._session.transport
         if self._session.broker_session.closing:
             raise IllegalStateError("this session is closed")
         broker.catalogue.check_receiver(spec.destination, transport)

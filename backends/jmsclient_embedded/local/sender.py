@@ -60,9 +60,11 @@ class EmbeddedSender(Sender):
         """Send like `send`, but skip the fast path, because that path can block if the broker has a backlog."""
         self._session.check_open()
         if type(messages) is Texts:
-            ids, persistent = messages.ids, messages.persistent
+            ids = messages.ids
+            persistent = messages.persistent
         else:
-            ids, persistent = [*map(ensure_message_id, messages)], any(message.persistent for message in messages)
+            ids = [*map(ensure_message_id, messages)]
+            persistent = any(message.persistent for message in messages)
         yield from self._send(messages, ids, persistent, room_deadline, confirm_timeout)
         return messages
 
@@ -111,7 +113,8 @@ class EmbeddedSender(Sender):
         return broker.dispatcher.defaults if route is None else route.settings
 
     def _raise_if_incomplete(self, send: OngoingSend, ids: list[str]) -> None:
-        address, entered = self._destination.address, send.entered
+        address = self._destination.address
+        entered = send.entered
         error = send.error
         if isinstance(error, StoreError):
             raise SendError(f"{display_name(address)}: {error}", confirmed=ids[: send.stored], unsent=ids[send.stored :]) from error

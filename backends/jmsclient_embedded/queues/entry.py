@@ -83,7 +83,8 @@ class QueueEntry:
     def __init__(self, sequence: int, content: Content, *, count: int = 0, stored: bool = False) -> None:
         if type(content) is PlainContent:  # the common case; attribute access is three times faster than `header`
             priority: int | None = content.priority
-            persistent, expires_at = content.persistent, content.expiration
+            persistent = content.persistent
+            expires_at = content.expiration
             self.size = content.size
         else:
             priority, persistent, expires_at = map(content.header, ("priority", "persistent", "expiration"))
@@ -148,7 +149,8 @@ def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: Mess
     This is a hot path, so it assigns the attributes directly instead of calling the constructor.
     """
     arrivals: list[Arrival] = []
-    new, held = UnwrappedDelivery.__new__, owner.held
+    new = UnwrappedDelivery.__new__
+    held = owner.held
     for content in contents:
         delivery = new(UnwrappedDelivery)
         delivery.receiver = receiver

@@ -25,7 +25,9 @@ from jmsclient_embedded.states import MessageState
 
 _PRIORITIES = frozenset(range(PRIORITIES))
 # Reading a global is ten times faster than reading an enum member.
-_VISIBLE, _RECEIVE, _GONE = MessageState.VISIBLE, MessageState.RECEIVE, MessageState.GONE
+_VISIBLE = MessageState.VISIBLE
+_RECEIVE = MessageState.RECEIVE
+_GONE = MessageState.GONE
 
 
 _get_size = attrgetter("size")
@@ -265,7 +267,8 @@ class MessageQueue:
             self._ready.remove((*assigned, *expired))
             taken = assigned
         assigned = []
-        held, new = owner.held, QueueEntry.__new__
+        held = owner.held
+        new = QueueEntry.__new__
         has_stored_rows = self._ready.has_stored_rows
         size = 0
         for message in taken:
@@ -310,7 +313,8 @@ class MessageQueue:
         if owner.selection is not None or self.selections or self._thresholds is not None:
             return []
         taken = self._ready.take_unwrapped(max_count)
-        count, size = len(taken), sum(map(_get_size, taken))
+        count = len(taken)
+        size = sum(map(_get_size, taken))
         self.stats.visible -= count
         self.stats.pending += count
         self.stats.bytes_current -= size
@@ -442,7 +446,8 @@ class MessageQueue:
         by_state: dict[MessageState | None, list[QueueEntry]] = {}
         for entry in entries:
             by_state.setdefault(entry.state, []).append(entry)
-        visible, ordered = by_state.pop(MessageState.VISIBLE, []), by_state.pop(MessageState.ORDERED, [])
+        visible = by_state.pop(MessageState.VISIBLE, [])
+        ordered = by_state.pop(MessageState.ORDERED, [])
         if visible:
             self._ready.remove(visible)
             self._count_no_longer_visible(visible)
@@ -450,7 +455,8 @@ class MessageQueue:
             self.units.remove(ordered)
             self.stats.ordered -= len(ordered)
             self.stats.bytes_current -= sum(entry.size for entry in ordered)
-        delayed, paused = by_state.pop(MessageState.DELAYED, []), by_state.pop(MessageState.PAUSED, [])
+        delayed = by_state.pop(MessageState.DELAYED, [])
+        paused = by_state.pop(MessageState.PAUSED, [])
         if delayed:
             self._schedule.remove(delayed)
         for entry in paused:

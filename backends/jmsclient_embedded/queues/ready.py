@@ -58,7 +58,8 @@ class ReadyMessages:
 
     def put_new(self, entries: Iterable[QueueEntry]) -> None:
         """Insert messages in order. They must not expire and must never have been delivered."""
-        new, mask = self._new, self._priority_mask
+        new = self._new
+        mask = self._priority_mask
         for entry in entries:
             level = entry.priority
             priority_deque = new[level]
@@ -74,7 +75,8 @@ class ReadyMessages:
 
         The messages must not expire, and must be in order and newer than all queued messages.
         """
-        new, mask = self._new, self._priority_mask
+        new = self._new
+        mask = self._priority_mask
         for content in contents:
             level = content.priority
             new[level].append(content)

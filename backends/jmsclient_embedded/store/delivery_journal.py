@@ -26,7 +26,8 @@ _RECORD = struct.Struct("<QQ")
 _MAGIC = b"JMHO"
 _FORMAT = 2
 _OLD_FORMAT, _OLD_RECORD = 1, struct.Struct(">QI")  # a record of format 1 is (sequence, count)
-_FIRST_RECORD_OFFSET, _RECORD_SIZE = _HEADER.size, _RECORD.size
+_FIRST_RECORD_OFFSET = _HEADER.size
+_RECORD_SIZE = _RECORD.size
 _GROWTH_BYTES = 1 << 16  # the file grows by this size, which must be a multiple of _RECORD_SIZE
 ROTATE_AT = 1 << 20
 """The size in bytes at which the journal is rewritten without its obsolete records."""

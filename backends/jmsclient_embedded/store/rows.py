@@ -47,7 +47,10 @@ def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
         if content.destination is not destination or content.priority != priority:
             destination, priority = content.destination, content.priority
             head = _head(destination, priority)
-        body, kind, id_, timestamp = content._body, content.kind, content.message_id, content.timestamp
+        body = content._body
+        kind = content.kind
+        id_ = content.message_id
+        timestamp = content.timestamp
         if (
             head is not None
             and content._properties is None

@@ -129,7 +129,8 @@ class BrokerJQueues:
         queues_with_unacked = [queue for queue in names if self._unacknowledged(queue, missing_ok=name is None)]
         if not queues_with_unacked:
             return []
-        consumers, connections = self._consumers(), self.connections()
+        consumers = self._consumers()
+        connections = self.connections()
         holders: list[MessageHolder] = []
         for queue in queues_with_unacked:
             holding_consumers = [

@@ -120,7 +120,8 @@ class DeclaredQueues:
         name = self._queue_name(destination) if spec.name is None else self._names.unique(spec.name, durable=spec.kind != "shared")
         previous = getattr(spec.resume, "source", None)
         if isinstance(previous, SourceQueue):
-            source, name = previous, unquote(previous.address.rpartition("/")[2])
+            source = previous
+            name = unquote(previous.address.rpartition("/")[2])
         else:
             source = SourceQueue(address=queue_path(name), dead_letters=Queue(DEAD_LETTER_QUEUE))
             text = (

@@ -53,7 +53,8 @@ class SubscriptionNames:
         Raises:
             IllegalStateError: A legacy queue exists, and its owner cannot be determined without a topic.
         """
-        unique, legacy = self.unique(name, durable=True), f"jmsclient.durable.{self._client_id}.{name}"
+        unique = self.unique(name, durable=True)
+        legacy = f"jmsclient.durable.{self._client_id}.{name}"
         if unique == legacy or self._get_queue(unique, deadline) or not self._get_queue(legacy, deadline):
             return unique
         marker = Binding(TOPIC_EXCHANGE, _OWNER_KEY, legacy)
