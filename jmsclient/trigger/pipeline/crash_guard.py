@@ -14,7 +14,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.policies.duplicates import SUSPECT_DELIVERY_COUNT
+from jmsclient.trigger.policies.crash_suspects import SUSPECT_DELIVERY_COUNT
 
 
 def needs_crash_guard(declaration: Declaration, capabilities: Capabilities, intake: Intake) -> bool:

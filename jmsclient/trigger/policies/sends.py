@@ -9,13 +9,14 @@ import logging
 
 from jmsclient.history.contract import stored_id
 from jmsclient.history.entries import Decide, State
+from jmsclient.options import InDoubtPolicy
 from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
 from jmsclient.trigger.state.call_record import UNCONFIRMED, CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, outgoing_of
-from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
+from jmsclient.trigger.state.publication import Outgoing, OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "send_in_doubt"
@@ -43,20 +44,14 @@ class SendPolicy:
         outgoing = [
             (message.destination, message.content) for message in item.call.outgoing_of(item.token) if not message.confirmed
         ]
-        policy = self._declaration.policy if item.parked is None and not item.call.is_follow_up else "park"
         # Park under a separate id, because the message's own entry is completed and cannot hold a parked message.
         if item.call.is_follow_up and item.id is not None:
             item.id = stored_id(f"{item.id}#{item.token}")
         withdrawn = isinstance(error, SendWithdrawnError)
-        if (withdrawn or policy == "redeliver") and self._disposal.is_only_copy(item) and policy != "park":
-            policy = self._disposal.storing_policy
+        policy = self._in_doubt_policy(item, withdrawn=withdrawn)
         if withdrawn and policy == "park":
-            text = f"ran, and the next worker sends its messages, so their order relative to later messages may change ({error})"
-            self._emit("send_postponed", item, logging.WARNING, text)
-            outcome = yield from self._disposal.park(item, REASON, outgoing)
-            if outcome is FinalAction.ACCEPT:
-                yield QueryHistory(Decide(**self._context.commands.key(item), decision=SEND_AGAIN, by="shutdown"))
-            return outcome
+            return (yield from self._leave_to_next_worker(item, outgoing, error))
+
         text = f"ran, but its send was not confirmed ({error}); with outbox=True, such a send is repeated without a decision"
         self._emit(REASON, item, logging.ERROR, text, error=error)
         if withdrawn or policy == "redeliver":  # the claim stays, so the next delivery is In Doubt
@@ -70,12 +65,33 @@ class SendPolicy:
             return MarkCompleted(REASON)
         return (yield from self._disposal.dead_letter(item, IN_DOUBT + REASON, error))
 
+    def _in_doubt_policy(self, item: WorkItem, *, withdrawn: bool) -> InDoubtPolicy:
+        """Return the trigger's `in_doubt` policy, or a safer one if that policy would lose the message or its sends."""
+        policy = self._declaration.policy
+        if policy == "park" or item.parked is not None or item.call.is_follow_up:
+            return "park"
+        needs_redelivery = withdrawn or policy == "redeliver"
+        if needs_redelivery and self._disposal.is_only_copy(item):
+            return self._disposal.storing_policy
+        return policy
+
+    def _leave_to_next_worker(self, item: WorkItem, outgoing: list[Outgoing], error: SendInDoubtError) -> PolicySteps:
+        """Park the sends that a stop has withdrawn, together with the decision to send them."""
+        text = f"ran, and the next worker sends its messages, so their order relative to later messages may change ({error})"
+        self._emit("send_postponed", item, logging.WARNING, text)
+        outcome = yield from self._disposal.park(item, REASON, outgoing)
+        if outcome is FinalAction.ACCEPT:
+            yield QueryHistory(Decide(**self._context.commands.key(item), decision=SEND_AGAIN, by="shutdown"))
+        return outcome
+
     def continue_after_commit(self, item: WorkItem, follow_up: CallRecord) -> None:
         """Replace the item's call record with `follow_up`, which holds the messages that the commit callbacks sent.
 
         The item is now unclaimed, because the commit completed its entry.
         """
-        item.call, item.claimed, item.renew_at = follow_up, False, None
+        item.call = follow_up
+        item.claimed = False
+        item.renew_at = None
         if not self._warned:
             self._warned = True
             text = "sends from an on_commit callback, where a crash loses the send; call delivery.send() in the handler itself"

@@ -291,14 +291,14 @@ PLANTED = {
         {**SERIAL, "micro_batch": 3, "handler": "async", "rate_limit": "1/s", "faults": [set_clock]},
     ),
     "returned-transaction-is-parked": PlantedFault(
-        "trigger.policies.failures:FailurePolicy._handle_failed_commit",
+        "trigger.policies.rollback_proofs:RollbackProofs.record_unconfirmed_commit",
         "if item.is_taken and",
         "if False and",
         "returned_transaction_is_not_parked",
         {**PROVING, "faults": [lose_broker]},
     ),
     "repeat-proves-a-rollback": PlantedFault(
-        "trigger.policies.duplicates:DuplicatePolicy._prove_rollback",
+        "trigger.policies.rollback_proofs:RollbackProofs.prove",
         "entry.reason != unconfirmed_commit(identity)",
         "entry.reason is None",
         "no_unpermitted_second_run",

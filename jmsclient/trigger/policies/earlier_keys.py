@@ -1,0 +1,72 @@
+"""Recognises a message that the history knows only by the key that an earlier release gave it.
+
+Rules: TR-32.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from jmsclient.history.entries import Entry, Reply
+from jmsclient.trigger.declaration.xml_keys import AmbiguousId
+from jmsclient.trigger.execution.dead_letters import failed_run
+from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.effects import (
+    OptionalSteps,
+    PolicySteps,
+    ReadEntries,
+)
+from jmsclient.trigger.state.work_item import WorkItem
+
+
+class EarlierKeyPolicy:
+    """Looks up a message's earlier keys. `claim_again` claims it under an adopted key, and `in_doubt` treats it as In Doubt."""
+
+    def __init__(
+        self,
+        context: TriggerContext,
+        disposal: Disposal,
+        *,
+        claim_again: Callable[[WorkItem], PolicySteps],
+        in_doubt: Callable[[WorkItem, str], PolicySteps],
+    ) -> None:
+        self._declaration = context.declaration
+        self._disposal = disposal
+        self._claim_again = claim_again
+        self._in_doubt = in_doubt
+
+    def decide(self, item: WorkItem, claim: Reply) -> OptionalSteps:
+        """Decide on a message that has an entry under an earlier key. Otherwise return None.
+
+        The message adopts an exact key. It is In Doubt if the history only has a key that other messages may share.
+        `claim` is the reply to the claim under its current key.
+        """
+        if claim.entry is not None and not claim.done:
+            return None  # the entry under the current key decides
+        keys = item.earlier_keys
+        item.earlier_keys = [key for key in keys if isinstance(key, AmbiguousId)]  # a further claim checks only these again
+        entries = yield ReadEntries(keys)
+        for key, entry in zip(keys, entries, strict=True):
+            if entry is None:
+                continue
+            if not isinstance(key, AmbiguousId):
+                yield from self._disposal.undo_claim(item)
+                item.id, item.source = key
+                return (yield from self._claim_again(item))
+            if claim.done and not _is_known_dead_letter(item, claim.entry, entry):
+                if not self._declaration.durable:  # the message is dead-lettered, which would leave its claim behind
+                    yield from self._disposal.undo_claim(item)
+                return (yield from self._in_doubt(item, "key_changed"))
+        return None
+
+
+def _is_known_dead_letter(item: WorkItem, current_entry: Entry | None, earlier_entry: Entry) -> bool:
+    """Return whether the message is a requeued dead letter whose failed run left one of the entries, so that it may run.
+
+    No other entry under the current key removes the doubt, because a worker may have stopped before it could park the message.
+    """
+    if current_entry is not None and item.failed_run is not None:
+        return True
+    token = failed_run(item.arrival.content.properties())
+    return bool(token and earlier_entry.is_left_by(token))

@@ -1,0 +1,48 @@
+"""Turns a call of the trigger's resolver into a decision.
+
+Rules: TR-55, TR-56.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Coroutine
+
+from jmsclient.errors import (
+    describe_error,
+)
+from jmsclient.trigger.decision import (
+    AskResolver,
+    Decision,
+    InDoubt,
+)
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+
+
+def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
+    """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
+
+    def report_failure(name: str, text: str, error: BaseException | None = None) -> InDoubt:
+        context.counters.resolver_errors += 1
+        context.log.emit(name, item, logging.ERROR, text, error=error)
+        return InDoubt(name)
+
+    if call.timed_out:
+        return report_failure("resolver_timed_out", "could not be resolved: the resolver timed out")
+    if call.error is not None:
+        text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
+        return report_failure("resolver_failed", text, call.error)
+    if isinstance(call.result, Coroutine):
+        call.result.close()  # a plain resolver returned a coroutine, which will never be awaited
+    status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
+    try:
+        decision = pending_decision.after_resolver(status)
+    except BaseException as error:  # noqa: BLE001  # IllegalStateError, or an error from the result's `__repr__`
+        return report_failure("resolver_failed", f"could not be resolved: {describe_error(error)}")
+    counter = f"resolver_{status.value}"
+    setattr(context.counters, counter, getattr(context.counters, counter) + 1)
+    explanation = next((extra for extra in extras if isinstance(extra, str)), None)
+    text = f"is {status.name} according to the resolver" + (f": {explanation}" if explanation else "")
+    context.log.emit("resolved", item, logging.INFO, text, answer=status.value, said=explanation)
+    return decision
