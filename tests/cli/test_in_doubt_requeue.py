@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from jmsclient import Message, Queue, ResourceAllocationError, Status, Worker, connect
+from jmsclient import IllegalStateError, Message, Queue, ResourceAllocationError, Status, Worker, connect
 from jmsclient.cli.requeue import requeue
 from jmsclient.history import Join, open_history
 from jmsclient.history.commands import Complete, Outgoing
@@ -126,3 +126,27 @@ def test_undecided_message_is_listed_without_the_time_of_a_decision(jmsclient, s
     park(store, "parked")
     heading, row = jmsclient("in-doubt", "list", "--all", *HISTORY).stdout.splitlines()
     assert row[heading.index("decision") :].strip() == ""
+
+
+def test_named_queue_replaces_the_queue_of_a_single_message(store):
+    park(store, "tea")
+    (parked,) = store.in_doubt()
+    with connect(URL) as connection:
+        assert requeue(store, connection, Mock(), Queue("rest"), parked, "ada") == "requeued on rest"
+
+
+def test_named_queue_takes_only_the_members_of_a_join_that_have_no_queue(store):
+    for place in (ORDERS, "topic:///prices"):
+        member = {"place": place, "member": "a", "envelope": encode(content("a", place))}
+        store.exchange([Join(trigger="j", id="open", source="activation", token="t", needed=3, **member)])
+    (parked,) = store.scan_pending()
+    with connect(URL) as connection:
+        assert requeue(store, connection, Mock(), Queue("rest"), parked, "ada") == "requeued on orders and rest"
+
+
+def test_message_that_was_decided_after_its_selection_is_not_requeued(store):
+    park(store, "tea")
+    (parked,) = store.in_doubt()
+    store.decide(ORDERS, "tea", Status.NEW, "bob")
+    with connect(URL) as connection, pytest.raises(IllegalStateError, match="it has just changed"):
+        requeue(store, connection, Mock(), None, parked, "ada")
