@@ -39,6 +39,12 @@ def parse(url: str) -> dict[str, Any]:
     settings: dict[str, Any] = {"host": host, "port": port, "user": user or None, "password": unquote(parts.password or "")}
     settings |= {"database": database, "charset": "utf8mb4", "connect_timeout": CONNECT_TIMEOUT}
     settings |= {name: _convert(name, text) for name, text in options}
+    _complete_tls_settings(settings)
+    return settings | {"password": settings["password"].encode()}  # PyMySQL would encode it as Latin-1
+
+
+def _complete_tls_settings(settings: dict[str, Any]) -> None:
+    """Make `ssl_ca` turn verification on by default. Raises ValueError for conflicting options or an unreadable file."""
     if settings.get("ssl_verify_identity") and not settings.get("ssl_ca"):  # PyMySQL would ignore the option
         raise ValueError("the option ssl_verify_identity needs ssl_ca, the file of the certificate authority")
     if settings.get("ssl_ca"):  # PyMySQL would accept any certificate
@@ -49,7 +55,6 @@ def parse(url: str) -> dict[str, Any]:
     for option in ("ssl_ca", "ssl_cert", "ssl_key"):  # PyMySQL would report a missing file like a server that is down
         if settings.get(option) and not settings.get("ssl_disabled") and not os.access(settings[option], os.R_OK):
             raise ValueError(f"the file of the option {option} does not exist or cannot be read")
-    return settings | {"password": settings["password"].encode()}  # PyMySQL would encode it as Latin-1
 
 
 def connect(settings: dict[str, Any]) -> Any:
