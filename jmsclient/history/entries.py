@@ -184,7 +184,7 @@ def apply(stored: StoredEntry | None, command: Command, now: float, *, cautious:
 
 
 def _claim(stored: StoredEntry | None, command: Claim, now: float, cautious: bool) -> tuple[StoredEntry | None, Reply]:
-    if stored is not None and stored.version == VERSION and stored.state is State.PROCESSING and stored.token == command.token:
+    if stored is not None and stored.state is State.PROCESSING and not _held_by_another(stored, command):
         # The client is repeating its claim because the reply was lost. Return the same reply (TR-39) and restart the lease.
         renewed = replace(stored, **_lease_fields(stored, command, now))
         return renewed, _owned_reply(renewed, stored.before.to_entry(now) if stored.before else None, cautious)
@@ -192,15 +192,16 @@ def _claim(stored: StoredEntry | None, command: Claim, now: float, cautious: boo
     is_requeued = _is_requeued_dead_letter(before, command.failed_run)
     if not _may_claim(stored, command, now, cautious, is_requeued):
         return stored, Reply(done=False, entry=before, cautious=cautious)
+    last_attempt = None if is_requeued else stored  # a requeued dead letter starts again, and its body may have been edited
     claimed = StoredEntry(
         state=State.PROCESSING,
         token=command.token,
         fencing_token=_next_fencing_token(stored, now),
-        attempt=stored.attempt + 1 if stored and not is_requeued else 1,
+        attempt=last_attempt.attempt + 1 if last_attempt else 1,
         started_at=now,
         before=replace(stored, before=None) if stored else None,
         owner=command.owner,
-        body_hash=command.body_hash if command.body_hash is not None or stored is None or is_requeued else stored.body_hash,
+        body_hash=_latest_hash(last_attempt, command),
         decision=stored.decision if stored else None,
         decided_by=stored.decided_by if stored else None,
         decided_at=stored.decided_at if stored else None,
@@ -349,27 +350,45 @@ def _decide(stored: StoredEntry | None, command: Decide, now: float) -> tuple[St
 
 def _join(stored: StoredEntry | None, command: Join, now: float) -> tuple[StoredEntry | None, Reply]:
     before = stored.to_entry(now) if stored else None
-    if _is_requeued_dead_letter(before, command.failed_run) and stored is not None and stored.state is State.COMPLETED:
-        stored = None
-    members = (stored.body_hash if stored else None) or b"\n"
-    if stored is not None and stored.version == VERSION and command.line in members:
-        return stored, Reply(done=True, entry=before, token=stored.token, attempt=stored.attempt)
-    is_open = stored is None or (stored.decision == "join" and stored.state is State.IN_DOUBT and stored.locked_until > now)
-    if not is_open or command.prefix in members or (stored is not None and stored.version != VERSION):
+    if stored is None or (stored.state is State.COMPLETED and _is_requeued_dead_letter(before, command.failed_run)):
+        joined = _with_member(_empty_join_set(command, now), command, now)
+    elif stored.version == VERSION and command.line in _members(stored):
+        joined = stored  # a repeat of the command has no effect
+    elif _has_free_slot(stored, command, now):
+        joined = _with_member(stored, command, now)
+    else:
         return stored, Reply(done=False, entry=before)
-    members += command.line[1:]
+    return joined, Reply(done=True, entry=before, token=joined.token, attempt=joined.attempt)
+
+
+def _empty_join_set(command: Join, now: float) -> StoredEntry:
+    entry = _recreated_entry(command, now)
+    return replace(entry, state=State.IN_DOUBT, attempt=0, lease_until=now + command.expires, expires_at=math.inf)
+
+
+def _members(join_set: StoredEntry) -> bytes:
+    """Return a join set's list of members: a newline, and then one line for each member."""
+    return join_set.body_hash or b"\n"
+
+
+def _has_free_slot(join_set: StoredEntry, command: Join, now: float) -> bool:
+    is_open = join_set.state is State.IN_DOUBT and join_set.decision == "join" and join_set.locked_until > now
+    return join_set.version == VERSION and is_open and command.prefix not in _members(join_set)
+
+
+def _with_member(join_set: StoredEntry, command: Join, now: float) -> StoredEntry:
+    """Add a member. A complete set counts as a parked message that was decided as New."""
+    members = _members(join_set) + command.line[1:]
     is_complete = members.count(b"\n") - 1 >= command.needed
-    join_set = stored or replace(_recreated_entry(command, now), state=State.IN_DOUBT, attempt=0, expires_at=math.inf)
-    joined = replace(
+    return replace(
         join_set,
         body_hash=members,
-        lease_until=now if is_complete else stored.lease_until if stored else now + command.expires,
+        lease_until=now if is_complete else join_set.lease_until,
         decision="new" if is_complete else "join",
         decided_by="join" if is_complete else None,
         decided_at=now,
         updated_at=now,
     )
-    return joined, Reply(done=True, entry=before, token=joined.token, attempt=joined.attempt)
 
 
 def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[StoredEntry | None, Reply]:
@@ -402,7 +421,7 @@ UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
 """The states in which the owner has not finished with the message."""
 
 
-def _latest_hash(stored: StoredEntry | None, command: Complete | Release | Park) -> bytes | None:
+def _latest_hash(stored: StoredEntry | None, command: Claim | Complete | Release | Park) -> bytes | None:
     return stored.body_hash if stored is not None and command.body_hash is None else command.body_hash
 
 

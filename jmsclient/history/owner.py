@@ -29,9 +29,10 @@ def is_dead(owner: str | None) -> bool:
     host_and_pid, _, scope_and_start = (owner or "").rpartition("/")
     scope, _, started = scope_and_start.partition(".")
     pid = host_and_pid.rpartition(":")[2]
-    if not scope or scope != pid_scope(os.getpid()) or not (pid.isascii() and pid.isdigit() and int(pid) > 0):
+    if not scope or scope != pid_scope(os.getpid()):
         return False
-    return has_exited(int(pid), started)
+    is_valid_pid = pid.isascii() and pid.isdigit() and int(pid) > 0
+    return is_valid_pid and has_exited(int(pid), started)
 
 
 @lru_cache(maxsize=1)

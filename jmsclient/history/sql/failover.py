@@ -157,15 +157,12 @@ class FailoverDetector:
         now, server, mark = dialect_of(driver).read_mark(driver)
         if server.timeline is None:
             return None
-        changed = last is None or last.server != server
-        # Processes may use different durability settings. The weakest setting wins, so that they do not keep overwriting each
-        # other's marks.
-        outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
+        outdated = _is_outdated(mark, server, last)
         backup_at = dialect_of(driver).read_backup_time(driver) if outdated else None
         previous = mark or (last and last.mark)
         cause = previous.loss_cause(server, backup_at) if previous else None
-        if cause is None and changed and last is not None and (mark is None or mark.lost_at <= last.mark.lost_at):
-            cause = "was restored or emptied" if self._has_lost_completion(driver) else None
+        if cause is None and _is_unexplained_change(mark, server, last) and self._has_lost_completion(driver):
+            cause = "was restored or emptied"
         if mark is not None and cause is None and not outdated:
             return _Observation(now, server, mark, is_stored=True)
         mark = mark or ServerMark(number=0, server=server, written_at=now, backup_at=None)
@@ -214,6 +211,25 @@ class FailoverDetector:
                 "or EXECUTE on the system information functions on PostgreSQL"
             )
             emit("history", "history_loss_undetectable", text, level=logging.WARNING, history=self._display_name())
+
+
+def _is_outdated(mark: ServerMark | None, server: ServerState, last: _Observation | None) -> bool:
+    """Return whether this process must write a new mark, because the stored one is missing or does not describe the server."""
+    if mark is None:
+        return True
+    if mark.server == server:
+        return False
+    is_new_to_this_process = last is None or last.server != server
+    # Processes may use different durability settings. The weakest setting wins, so that they do not keep overwriting each
+    # other's marks.
+    return is_new_to_this_process or server.durability < mark.server.durability
+
+
+def _is_unexplained_change(mark: ServerMark | None, server: ServerState, last: _Observation | None) -> bool:
+    """Return whether the server has changed since the last observation, and the stored mark records no newer data loss."""
+    if last is None or last.server == server:
+        return False
+    return mark is None or mark.lost_at <= last.mark.lost_at
 
 
 def _is_unsupported(error: HistoryUnavailableError) -> bool:
