@@ -99,7 +99,10 @@ def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
         if is_single_line:
             return None
     else:
-        if has_kind or not (is_single_line and values and all(isinstance(value, dict) for value in values)):
+        if has_kind or not is_single_line:
+            return None
+        is_array_of_objects = values and all(isinstance(value, dict) for value in values)
+        if not is_array_of_objects:
             return None
     file.seek(0)
     return _split_array(file.read().removeprefix(BOM))
