@@ -55,16 +55,12 @@ def _adapt(value: Any, hint: Any, alias: Any = None) -> Any:
     kinds = _kinds(hint) or [Any]
     if isinstance(value, dict):
         kind = kinds[0] if len(kinds) == 1 else max(kinds, key=lambda kind: _fit(value, kind))
-        fields = {} if class_of(kind) is dict else _fields(kind)
-        if hasattr(kind, "model_config"):
-            alias = kind.model_config.get("alias_generator")
-        elif callable(alias) and not hasattr(kind, "__pydantic_config__"):  # a dataclass inherits the aliases of its model
-            fields = {alias(key): field for key, field in fields.items()}
-        other = Any if fields else (Any, *get_args(kind))[-1]
-        adapted = {key: _adapt(item, fields.get(key, other), alias) for key, item in _renamed(value, fields).items()}
-        key_type = Any if fields else (*get_args(kind), Any)[0]
-        has_time_keys = not fields and any(each in (datetime, time, timedelta) for each in _kinds(key_type))
-        return {_adapt(key, key_type): item for key, item in adapted.items()} if has_time_keys else adapted
+        fields, alias = _aliased_fields(kind, alias)
+        if fields:
+            return {key: _adapt(item, fields.get(key, Any), alias) for key, item in _renamed(value, fields).items()}
+        type_args = get_args(kind) or (Any,)
+        key_type, item_type = type_args[0], type_args[-1]
+        return _adapt_keys({key: _adapt(item, item_type, alias) for key, item in value.items()}, key_type)
     if isinstance(value, list) and (arguments := next(filter(None, map(get_args, kinds)), ())):
         is_fixed = len(arguments) == len(value) and ... not in arguments
         return [_adapt(item, arguments[index if is_fixed else 0], alias) for index, item in enumerate(value)]
@@ -75,22 +71,59 @@ def _adapt(value: Any, hint: Any, alias: Any = None) -> Any:
     return value
 
 
+def _aliased_fields(kind: Any, alias: Any) -> tuple[dict[str, Any], Any]:
+    """Return a class's field types by name, and the alias generator for its values. `alias` is that of the enclosing model."""
+    fields = {} if class_of(kind) is dict else _fields(kind)
+    if hasattr(kind, "model_config"):
+        alias = kind.model_config.get("alias_generator")
+    elif callable(alias) and not hasattr(kind, "__pydantic_config__"):  # a dataclass inherits the aliases of its model
+        fields = {alias(key): field for key, field in fields.items()}
+    return fields, alias
+
+
+def _adapt_keys(mapping: dict[str, Any], key_type: Any) -> dict[Any, Any]:
+    has_time_keys = any(each in (datetime, time, timedelta) for each in _kinds(key_type))
+    return {_adapt(key, key_type): item for key, item in mapping.items()} if has_time_keys else mapping
+
+
 def _single_value(value: Any, kinds: list[Any]) -> Any:
+    """Translate Jackson's forms of a float, a date, a time or a duration. Return any other value unchanged."""
     if float in kinds and (type(value) is Decimal or value in ("NaN", "Infinity", "-Infinity")):
         return float(value)
     kind: Any = next((kind for kind in (datetime, date, time, timedelta) if kind in kinds), None)
-    if kind in (datetime, date, timedelta) and type(value) in (int, Decimal):
-        span = timedelta(microseconds=int(value * (1000 if type(value) is int else 10**6)))  # a Date, or else an Instant
-        return span if kind is timedelta else EPOCH.date() + span if kind is date and not span % timedelta(1) else EPOCH + span
-    if timedelta in kinds and isinstance(value, str) and (match := _DURATION.fullmatch(value)):
-        seconds = sum(Decimal(part or 0) * unit for part, unit in zip(match.groups()[1:], (86400, 3600, 60, 1), strict=True))
-        return timedelta(microseconds=int((-seconds if match[1] else seconds) * 10**6))
-    if kind is not None and isinstance(value, str):
-        return _NANOSECONDS.sub("", value)  # msgspec would round them, and the end of a day would become the next day
-    if kind in (datetime, date, time) and isinstance(value, list):
-        kind = date if len(value) == 3 and date in kinds else kind
-        return kind(*value[:-1], value[-1] // 1000) if len(value) == (4 if kind is time else 7) else kind(*value)
+    if kind is None:
+        return value
+    if type(value) in (int, Decimal) and kind is not time:
+        return _time_from_number(value, kind)
+    if isinstance(value, str):
+        return _time_from_text(value, kinds)
+    if isinstance(value, list) and kind is not timedelta:
+        return _time_from_array(value, date if len(value) == 3 and date in kinds else kind)
     return value
+
+
+def _time_from_number(number: int | Decimal, kind: type) -> date | timedelta:
+    """Read an integer as milliseconds, as for a Java `Date`, and a decimal as seconds, as for an `Instant`."""
+    span = timedelta(microseconds=int(number * (1000 if type(number) is int else 10**6)))
+    if kind is timedelta:
+        return span
+    if kind is date and not span % timedelta(days=1):
+        return EPOCH.date() + span
+    return EPOCH + span
+
+
+def _time_from_text(text: str, kinds: list[Any]) -> timedelta | str:
+    """Parse a duration. Leave any other text to the converter, but without nanoseconds."""
+    if timedelta in kinds and (match := _DURATION.fullmatch(text)):
+        minus, *parts = match.groups()
+        seconds = sum(Decimal(part or 0) * unit for part, unit in zip(parts, (86400, 3600, 60, 1), strict=True))
+        return timedelta(microseconds=int((-seconds if minus else seconds) * 10**6))
+    return _NANOSECONDS.sub("", text)  # msgspec would round them, and the end of a day would become the next day
+
+
+def _time_from_array(parts: list[Any], kind: type) -> Any:
+    ends_with_nanoseconds = len(parts) == (4 if kind is time else 7)
+    return kind(*parts[:-1], parts[-1] // 1000) if ends_with_nanoseconds else kind(*parts)
 
 
 def _kinds(hint: Any) -> list[Any]:
