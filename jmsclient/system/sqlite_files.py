@@ -36,11 +36,13 @@ class DatabaseKind:
     def check_file(self, path: Path) -> None:
         """Check that `path` can hold a file of this kind, without modifying it. Raises StoreError or StoreFormatError."""
         try:
-            self._check_file(path)
+            self._check_writable(path)
+            if path.exists() and path.stat().st_size:
+                self._check_contents(path)
         except OSError as error:  # for example, the name is too long
             raise self.open_error(path, error) from error
 
-    def _check_file(self, path: Path) -> None:
+    def _check_writable(self, path: Path) -> None:
         label = f"{self.name} {str(path)!r}"
         folder = path.parent
         if not folder.is_dir():
@@ -50,8 +52,9 @@ class DatabaseKind:
         for target in (folder, path):
             if target.exists() and (not os.access(target, os.W_OK) or not target.stat().st_mode & 0o222):
                 raise StoreError(f"{label}: {str(target)!r} is read-only; make it writable")
-        if not path.exists() or not path.stat().st_size:
-            return
+
+    def _check_contents(self, path: Path) -> None:
+        label = f"{self.name} {str(path)!r}"
         try:
             application, version, is_cut = _read_header(path)
         except (sqlite3.DatabaseError, UnicodeDecodeError) as error:

@@ -41,7 +41,8 @@ class ListenerRedelivery:
         With `hold`, the client holds the message even if the broker could delay it. That limits how many messages fail at a time.
         """
         keep_order = self._intake.buffer.window <= 1
-        if keep_order or (delay and (hold or not self._session.context.capabilities.delayed_release)):
+        client_delays = delay and (hold or not self._session.context.capabilities.delayed_release)
+        if keep_order or client_delays:
             self._session.background.call(lambda: self._hold(arrival, delay, keep_order=keep_order))
         else:
             self._intake.settle((arrival,), Outcome(verb=Verb.RETRY, back_off=delay) if delay else RETRY)
