@@ -56,6 +56,18 @@ class Plan(Generic[S]):
     opens_session: bool = False
 
 
+@dataclass(slots=True)
+class _PlanDraft(Generic[S]):
+    """A plan in progress, and the limits that apply to it. `SessionScheduler.plan` describes them."""
+
+    plan: Plan[S]
+    demand: int
+    now: float
+    group_size: int
+    max_in_use: float
+    keeps_consumers: bool
+
+
 class SessionScheduler(Generic[S]):
     """Plans the operations on a ledger's sessions.
 
@@ -89,8 +101,9 @@ class SessionScheduler(Generic[S]):
         self._keeps_order = keeps_order
         self._max_polls = 1
         self._fastest_poll = math.inf
-        self._reused, self._reused_until = 0, 0.0
-        """The recent peak of the consumers in use, and the time until which that many keep polling."""
+        self._reused = 0
+        """The recent peak of the consumers in use. That many keep polling until `_reused_until`."""
+        self._reused_until = 0.0
         self._is_opening = False
         self._awaited_redeliveries = 0
         self._awaited_until = 0.0
@@ -119,96 +132,153 @@ class SessionScheduler(Generic[S]):
             max_in_use: The number of sessions in use at which no further session starts to poll.
             can_grow: Whether another session may be opened.
         """
-        plan: Plan[S] = Plan()
+        draft: _PlanDraft[S] = _PlanDraft(Plan(), demand, now, group_size, max_in_use, self._ties.keeps_consumers)
         records = self._ledger.records
-        if group_size > 1 and (self._awaits_redeliveries(now) or any(record.holds_redelivery for record in records)):
-            group_size = 1  # another rollback would raise the delivery counts of the innocent members again
+        if group_size > 1 and self._has_rolled_back_group(now):
+            draft.group_size = 1  # another rollback would raise the delivery counts of the innocent members again
         if self._keeps_order and any(record.has_releases for record in records):
-            demand = 0  # a later message would overtake those that are returning to the broker
-        if keeps_consumers := self._ties.keeps_consumers:
-            demand = self._prepare_consumers(plan, demand, now, can_grow=can_grow and len(records) < max_in_use)
+            draft.demand = 0  # a later message would overtake those that are returning to the broker
+        if draft.keeps_consumers:
+            self._prepare_kept_consumers(draft, can_grow=can_grow)
         if max_in_use < math.inf or now >= self._reused_until:
             self._reused = 0
+
+        due = self._review_sessions(draft)
+        if self._keeps_order and any(record.must_close for record in records):
+            draft.demand = 0  # a later message would overtake those that a consumer keeps until it is closed
+
+        start_polls = self._poll_kept_consumers if draft.keeps_consumers else self._poll_as_needed
+        lacks_session = start_polls(draft, due)
+        if lacks_session and can_grow and self._in_use < max_in_use:
+            self._open_session(draft)
+        return draft.plan
+
+    def _review_sessions(self, draft: _PlanDraft[S]) -> list[SessionRecord[S]]:
+        """Follow up the polls that have ended, and close consumers. Return the sessions whose commit or rollback is due."""
         due = []
-        for record in records:
+        for record in self._ledger.records:
             if record.ended_poll:
-                self._continue_or_stop_polling(
-                    plan, record, 0 if keeps_consumers and self._in_use >= max_in_use else demand, group_size, now
-                )
+                self._continue_or_stop_polling(draft, record)
             if record.is_busy:
                 continue
             if record.must_close:
                 record.is_busy = True
-                plan.consumers_to_close.append(record)
+                draft.plan.consumers_to_close.append(record)
             elif record.state is FINISHING:
                 due.append(record)
-        if self._keeps_order and any(record.must_close for record in records):
-            demand = 0  # or those that a consumer keeps until it is closed
-        if keeps_consumers:
-            lacks_session = self._poll_kept_consumers(plan, due, demand, group_size, max_in_use, now)
-        else:
-            lacks_session = self._poll_as_needed(plan, due, demand, group_size, max_in_use, now)
-        if lacks_session and can_grow and not self._is_opening and self._in_use < max_in_use:
-            self._is_opening = plan.opens_session = True
-        return plan
+        return due
 
-    def _poll_as_needed(
-        self, plan: Plan[S], due: list[SessionRecord[S]], demand: int, group_size: int, max_in_use: float, now: float
-    ) -> bool:
+    def _poll_as_needed(self, draft: _PlanDraft[S], due: list[SessionRecord[S]]) -> bool:
         """Finish the sessions that are due, and start as many polls as the backlog needs. Return whether a session is missing."""
         for record in self._ledger.free[::-1]:
-            if not self._may_poll(demand) or self._in_use >= max_in_use:
+            if not self._may_poll(draft.demand) or self._in_use >= draft.max_in_use:
                 break
             if not record.is_busy:
-                self._poll(plan, record, demand, group_size, now)
+                self._poll(draft, record)
         for record in due:
-            self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
-        return self._may_poll(demand) and self._lacks_session(demand, group_size)
+            self._finish(draft, record)
+        return self._may_poll(draft.demand) and self._lacks_session(draft.demand, draft.group_size)
 
-    def _prepare_consumers(self, plan: Plan[S], demand: int, now: float, *, can_grow: bool) -> int:
-        """Close the surplus consumers or open the missing ones. Return the demand that may be served meanwhile."""
-        records = self._ledger.records
+    # -- planning after a poll --------------------------------------------------------------------------------------
+
+    def _continue_or_stop_polling(self, draft: _PlanDraft[S], record: SessionRecord[S]) -> None:
+        """Poll the same session again if it is empty or its group is incomplete, because a message may be on its way to it."""
+        occasion, record.ended_poll = record.ended_poll, None
+        if self._polls_again(draft, record):
+            self._poll(draft, record)
+        else:
+            record.has_timed_out = False
+            record.group_head = None
+            self._close_consumer(record, occasion)
+
+    def _polls_again(self, draft: _PlanDraft[S], record: SessionRecord[S]) -> bool:
+        if record.must_close or draft.demand <= self.promised:
+            return False
+        if draft.keeps_consumers and self._in_use >= draft.max_in_use:
+            return False
+        if record.state is not FREE:
+            return self._group_may_grow(record, draft.group_size)
+        if self._ties.keeps_consumers:
+            # Consumers that cannot close take turns instead, in case the demand is too low for all of them.
+            takes_turns = self._ties.grouping is Grouping.FIXED
+            return record.session.consumer is not None and not takes_turns
+        return self.polls < self._max_polls or self._in_use < self._reused
+
+    def _group_may_grow(self, record: SessionRecord[S], group_size: int) -> bool:
+        """Return whether another message may join those that the session holds."""
+        if record.state is not HOLDING or record.unsettled >= group_size:
+            return False
+        if self._ties.is_limited and not self._keeps_order:
+            return False  # a second handler could get the further messages
+        if record.group_head is None:
+            return False
+        # Once a handler has the group, another member would only delay the commit.
+        return not (record.group_head.handed_over or record.accepted or record.has_releases)
+
+    # -- planning while `ConsumerTies` keeps the consumers ----------------------------------------------------------
+
+    def _prepare_kept_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> None:
+        """Close the surplus consumers, or open the missing ones."""
         if self._keeps_order:
             owner = owner_of(self._ledger)
-            for record in records:
-                record.must_close |= record is not owner and record.session.consumer is not None
-        elif demand and self._ties.is_spreading(now):
-            if can_grow and len(records) < self._ties.limit(now):
-                plan.opens_session, self._is_opening = not self._is_opening, True
-                return 0
-            unused = [record for record in self._ledger.free if record.session.consumer is None]
-            if unused := unused[: max(0, int(self._ties.minimum(now)) - self._consumers)]:
-                plan.consumers_to_open = [record for record in unused if not record.is_busy]
-                for record in unused:
-                    record.is_busy = True
-                return 0
-        return demand
+            for record in self._ledger.records:
+                if record is not owner and record.session.consumer is not None:
+                    record.must_close = True
+        elif draft.demand and self._ties.is_spreading(draft.now):
+            self._spread_consumers(draft, can_grow=can_grow)
 
-    def _poll_kept_consumers(
-        self, plan: Plan[S], due: list[SessionRecord[S]], demand: int, group_size: int, max_in_use: float, now: float
-    ) -> bool:
+    def _spread_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> None:
+        """Open the missing sessions, and then their consumers. No poll starts meanwhile, so that each consumer gets groups."""
+        if can_grow and len(self._ledger.records) < min(draft.max_in_use, self._ties.limit(draft.now)):
+            self._open_session(draft)
+            draft.demand = 0
+            return
+        unused = [record for record in self._ledger.free if record.session.consumer is None]
+        missing = max(0, int(self._ties.minimum(draft.now)) - self._consumers)
+        if unused and missing:
+            draft.demand = 0
+        for record in unused[:missing]:
+            if not record.is_busy:
+                record.is_busy = True
+                draft.plan.consumers_to_open.append(record)
+
+    def _poll_kept_consumers(self, draft: _PlanDraft[S], due: list[SessionRecord[S]]) -> bool:
         """Finish the sessions that are due, poll every free consumer, and add consumers. Return whether a session is missing."""
-        has_polled_in_vain = any(task.record.is_empty for task in plan.tasks)
+        has_polled_in_vain = any(task.record.is_empty for task in draft.plan.tasks)
+        available = [record for record in self._ledger.free if not record.is_busy]
         unused = []
-        for record in [record for record in self._ledger.free if not record.is_busy]:
+        for record in available:
             if record.session.consumer is None:
                 unused.append(record)
-            elif demand > self.promised and self._in_use < max_in_use:
-                self._poll(plan, record, demand, group_size, now)
-            elif has_polled_in_vain and now - record.idle_since > self._poll_interval / 2:
+            elif self._may_use_another_session(draft):
+                self._poll(draft, record)
+            elif has_polled_in_vain and draft.now - record.idle_since > self._poll_interval / 2:
                 self._close_consumer(record, Occasion.NEGLECT)  # the queue's next message may be reserved for this consumer
         for record in due:
-            self._finish(plan, record, demand if self._in_use <= max_in_use else 0, group_size, now)
-        if demand <= self.promised:
+            self._finish(draft, record)
+        return self._add_consumers(draft, unused)
+
+    def _add_consumers(self, draft: _PlanDraft[S], unused: list[SessionRecord[S]]) -> bool:
+        """Poll sessions that have no consumer, which opens one in each. Return whether a session is missing."""
+        if draft.demand <= self.promised:
             return False
-        count = self._consumers
-        limit, minimum = (1, 1) if self._keeps_order else (self._ties.limit(now), self._ties.minimum(now))
-        while count < (limit if self._may_poll(demand) else minimum) and demand > self.promised and self._in_use < max_in_use:
+        consumers = self._consumers
+        limit, minimum = (1, 1) if self._keeps_order else (self._ties.limit(draft.now), self._ties.minimum(draft.now))
+        while self._may_use_another_session(draft):
+            backlog_needs_poll = self.polls < self._max_polls
+            wanted = limit if backlog_needs_poll else minimum
+            if consumers >= wanted:
+                break
             if not unused:
                 return True
-            self._poll(plan, unused.pop(), demand, group_size, now)
-            count += 1
+            self._poll(draft, unused.pop())
+            consumers += 1
         return False
+
+    def _may_use_another_session(self, draft: _PlanDraft[S]) -> bool:
+        return draft.demand > self.promised and self._in_use < draft.max_in_use
+
+    # -- the operations of a plan, and their conditions -------------------------------------------------------------
 
     @property
     def _consumers(self) -> int:
@@ -221,49 +291,44 @@ class SessionScheduler(Generic[S]):
     def _may_poll(self, demand: int) -> bool:
         return demand > self.promised and self.polls < self._max_polls
 
-    def _poll(self, plan: Plan[S], record: SessionRecord[S], demand: int, room: int, now: float) -> None:
-        """Add a poll for up to `room` messages to the plan. A finishing session commits first."""
-        limit, commits = min(max(room, self.batch_size), demand - self.promised), record.state is FINISHING
+    def _poll(self, draft: _PlanDraft[S], record: SessionRecord[S]) -> None:
+        """Add a poll to the plan, for as many messages as the session has room for. A finishing session commits first."""
+        room = max(draft.group_size - record.unsettled, self.batch_size)
+        limit = min(room, draft.demand - self.promised)
+        commits = record.state is FINISHING
         if not commits:
             self._ledger.begin_poll(record)
-        record.poll, record.is_busy = Poll(limit, now), True
+        record.poll = Poll(limit, draft.now)
+        record.is_busy = True
         self.polls += 1
         self.promised += limit
-        plan.tasks.append(Task(record, commits, limit))
+        draft.plan.tasks.append(Task(record, commits, limit))
 
-    def _continue_or_stop_polling(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
-        """Poll the same session again if it is empty or its group is incomplete, because a message may be on its way to it."""
-        occasion, record.ended_poll, head = record.ended_poll, None, record.group_head
-        if record.state is FREE and self._ties.keeps_consumers:
-            # Consumers that cannot close take turns instead, in case the demand is too low for all of them.
-            takes_turns = self._ties.grouping is Grouping.FIXED
-            continues = demand > self.promised and record.session.consumer is not None and not takes_turns
-        elif record.state is FREE:
-            continues = self._may_poll(demand) or (demand > self.promised and self._in_use < self._reused)
-        elif self._ties.is_limited and not self._keeps_order:
-            continues = False  # a second handler could get the further messages
-        else:
-            # Once a handler has the group, another member would only delay the commit.
-            is_open = head is not None and not (head.handed_over or record.accepted or record.has_releases)
-            continues = is_open and record.state is HOLDING and record.unsettled < group_size and demand > self.promised
-        if continues and not record.must_close:
-            self._poll(plan, record, demand, group_size - record.unsettled, now)
-        else:
-            record.has_timed_out, record.group_head = False, None
-            self._close_consumer(record, occasion)
-
-    def _finish(self, plan: Plan[S], record: SessionRecord[S], demand: int, group_size: int, now: float) -> None:
+    def _finish(self, draft: _PlanDraft[S], record: SessionRecord[S]) -> None:
+        """Add the session's commit or rollback to the plan."""
         record.is_busy = True
         has_consumer = record.session.consumer is not None
         closes_consumer = has_consumer and Occasion.COMMIT in self._closing_occasions and not self._ties.keeps_consumers
         if record.has_releases or record.bypasses_pump or closes_consumer:
-            self._await_redeliveries(record, now)
-            plan.to_finish.append(record)
-        # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
-        elif has_consumer and (self._may_poll(demand) if self._keeps_order else demand > self.promised):
-            self._poll(plan, record, demand, group_size, now)
+            self._await_redeliveries(record, draft.now)
+            draft.plan.to_finish.append(record)
+        elif has_consumer and self._polls_after_commit(draft):
+            self._poll(draft, record)
         else:
-            plan.tasks.append(Task(record, True, 0))
+            draft.plan.tasks.append(Task(record, commits=True, limit=0))
+
+    def _polls_after_commit(self, draft: _PlanDraft[S]) -> bool:
+        if self._in_use > draft.max_in_use:  # the committing session is one of those in use
+            return False
+        if self._keeps_order:
+            return self._may_poll(draft.demand)
+        # Poll even if others are waiting, because the broker may reserve a message group or the queue for this consumer.
+        return draft.demand > self.promised
+
+    def _open_session(self, draft: _PlanDraft[S]) -> None:
+        """Add a new session to the plan, unless one is already being opened."""
+        if not self._is_opening:
+            self._is_opening = draft.plan.opens_session = True
 
     def _lacks_session(self, demand: int, group_size: int) -> bool:
         """Return whether more polls could start than there are sessions that will soon be free."""
@@ -273,6 +338,10 @@ class SessionScheduler(Generic[S]):
     def _close_consumer(self, record: SessionRecord[S], occasion: Occasion | None) -> None:
         if occasion and occasion in self._closing_occasions and record.session.consumer is not None:
             record.must_close |= self._ties.may_close(occasion, is_empty=record.is_empty)
+
+    def _has_rolled_back_group(self, now: float) -> bool:
+        """Return whether members of a rolled back group are still awaited or uncommitted."""
+        return self._awaits_redeliveries(now) or any(record.holds_redelivery for record in self._ledger.records)
 
     def _awaits_redeliveries(self, now: float) -> bool:
         return self._awaited_redeliveries > 0 and now < self._awaited_until
@@ -309,29 +378,42 @@ class SessionScheduler(Generic[S]):
         self, record: SessionRecord[S], arrivals: Sequence[Arrival], now: float, *, timed_out: bool, taken: bool = False
     ) -> None:
         """Record the end of a poll, with its messages. `timed_out` is whether a message may have arrived just at a timeout."""
-        poll, records = record.poll, self._ledger.records
+        poll = record.poll
         assert poll is not None
-        oldest_started_at = min([other.poll.started_at for other in records if other.poll])
-        record.poll, record.is_busy = None, False
-        record.has_timed_out |= timed_out and (bool(arrivals) or self._keeps_order)
+        oldest_started_at = min([other.poll.started_at for other in self._ledger.records if other.poll])
+        record.poll = None
+        record.is_busy = False
+        if timed_out and (arrivals or self._keeps_order):
+            record.has_timed_out = True
         self.polls -= 1
         self.promised -= poll.limit
         if arrivals:
             self._record_group(record, arrivals, now)
             record.ended_poll = Occasion.RECEIVE_AFTER_TIMEOUT if record.has_timed_out else Occasion.RECEIVE
             self._fastest_poll = min(self._fastest_poll, now - poll.started_at)
-            has_backlog = len(arrivals) == poll.limit > 1 or now - oldest_started_at < self._patience
-            if has_backlog and not self._keeps_order:
-                self._max_polls += 1
-            if not self._keeps_order and (needed := self._in_use - self.polls + self._max_polls) >= self._reused:
-                self._reused, self._reused_until = needed, now + REUSE_TIMEOUT
+            if not self._keeps_order:
+                is_full_batch = poll.limit > 1 and len(arrivals) == poll.limit
+                self._scale_up(now, has_backlog=is_full_batch or now - oldest_started_at < self._patience)
         else:
             record.ended_poll = Occasion.IDLENESS
-            self._max_polls = max(1, min(self._max_polls - 1, self.polls))
-            for other in records:  # the broker may reserve the next messages for one of their consumers
-                if not (other.is_busy or other.ended_poll or self._polls_soon(other, now)):
-                    self._close_consumer(other, Occasion.IDLENESS)
+            self._scale_down(now)
         self._ledger.end_poll(record, 0 if taken else len(arrivals), now)
+
+    def _scale_up(self, now: float, *, has_backlog: bool) -> None:
+        """Allow one more poll at a time if messages are waiting, and remember how many consumers are needed."""
+        if has_backlog:
+            self._max_polls += 1
+        needed = self._in_use - self.polls + self._max_polls
+        if needed >= self._reused:
+            self._reused = needed
+            self._reused_until = now + REUSE_TIMEOUT
+
+    def _scale_down(self, now: float) -> None:
+        """Allow fewer polls at a time. Close the idle consumers, because the broker may reserve the next messages for them."""
+        self._max_polls = max(1, min(self._max_polls - 1, self.polls))
+        for record in self._ledger.records:
+            if not (record.is_busy or record.ended_poll or self._polls_soon(record, now)):
+                self._close_consumer(record, Occasion.IDLENESS)
 
     def _polls_soon(self, record: SessionRecord[S], now: float) -> bool:
         """Return whether a busy session keeps its consumer for the poll after its commit."""
