@@ -196,7 +196,8 @@ class ConcurrentReceiver(SettlingReceiver):
         return self._pump
 
     def _start_with_new_consumer(self, task: Task[ConsumerSlot]) -> None:
-        slot, pump = task.record.session, self._open_pump
+        slot = task.record.session
+        pump = self._open_pump
         try:
             self._consumer_of(slot)
         except Exception as error:  # noqa: BLE001  # the error is handled as a failed receive
@@ -269,8 +270,11 @@ class ConcurrentReceiver(SettlingReceiver):
 
     def _record(self, result: TaskResult) -> list[Arrival]:
         """Apply the result of a task, and return the messages to deliver."""
-        task, scheduler, now = result.task, self._scheduler, time.monotonic()
-        record, slot = task.record, task.record.session
+        task = result.task
+        scheduler = self._scheduler
+        now = time.monotonic()
+        record = task.record
+        slot = task.record.session
         if result.commit_error is not None:
             self._report_failed_settlement(self._diagnose(result.commit_error))
             self._abort(slot, Occasion.ROLLBACK)

@@ -158,7 +158,8 @@ class SessionLedger(Generic[S]):
 
     def end_transaction(self, record: SessionRecord[S], now: float) -> None:
         """Record that a finishing session has committed or rolled back."""
-        record.received, record.accepted, record.has_releases, record.bypasses_pump = 0, 0, False, False
+        record.received = record.accepted = 0
+        record.has_releases = record.bypasses_pump = False
         record.transactions += 1
         self._move(record, FREE, now)
 

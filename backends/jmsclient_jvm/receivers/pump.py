@@ -82,7 +82,8 @@ class Pump:
         sources: list[Any] = []
         numbers: list[int] = []
         for task in tasks:
-            slot, task_id = task.record.session, next(self._ids) % _MAX_ID
+            slot = task.record.session
+            task_id = next(self._ids) % _MAX_ID
             if (source := self._sources.get(slot)) is None or source.consumer is not slot.consumer:
                 source = self._attach(slot)
             self._running[task_id] = task, source
@@ -98,7 +99,8 @@ class Pump:
         With `lingers`, wait a moment longer for the results of the other tasks, so that fewer calls are needed. With
         `reports_commits`, a task's commit and its poll may have separate results, so that the commit's need not wait.
         """
-        data, start = bytes(self._java.collect(self._context.poll_milliseconds, lingers, reports_commits)), 0
+        data = bytes(self._java.collect(self._context.poll_milliseconds, lingers, reports_commits))
+        start = 0
         while start < len(data):
             task_id, flags, length = _RESULT_HEADER.unpack_from(data, start)
             start += _RESULT_HEADER.size + length

@@ -349,7 +349,8 @@ class SessionScheduler(Generic[S]):
     def _await_redeliveries(self, record: SessionRecord[S], now: float) -> None:
         if record.has_releases and (record.received > 1 or record.holds_redelivery):
             earlier = self._awaited_redeliveries if now < self._awaited_until else 0
-            self._awaited_redeliveries, self._awaited_until = earlier + record.received, now + REDELIVERY_TIMEOUT
+            self._awaited_redeliveries = earlier + record.received
+            self._awaited_until = now + REDELIVERY_TIMEOUT
 
     # -- events -----------------------------------------------------------------------------------------------------
 
@@ -429,7 +430,8 @@ class SessionScheduler(Generic[S]):
 
     def slow_down(self) -> None:
         """Go back to one poll at a time, because a poll has failed."""
-        self._max_polls, self._reused = 1, 0
+        self._max_polls = 1
+        self._reused = 0
 
     @property
     def _patience(self) -> float:

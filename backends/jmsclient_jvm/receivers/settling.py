@@ -77,7 +77,8 @@ class SettlingReceiver(PollingReceiver):
 
     def pending_settlements(self) -> list[SignalSafeFuture[None]]:
         with self._lock:
-            records, finishing = self._ledger.ending(), self._finishing.copy()
+            records = self._ledger.ending()
+            finishing = self._finishing.copy()
         return [executor.submit(lambda: None) for executor in {finishing.get(record, self.executor) for record in records}]
 
     def check_settlements(self) -> None:

@@ -36,7 +36,8 @@ class SharedSessionReceiver(SettlingReceiver):
         return self._record.state is not POLLING and super()._holds_only(arrivals)
 
     def _fetch(self) -> None:
-        record, slot = self._record, self._record.session
+        record = self._record
+        slot = self._record.session
         while not self._begin_poll():
             self._finish(record)
         if (received := self._decoder.receive(self._consumer_of(slot))) is not None:

@@ -76,7 +76,9 @@ class Grouping(Enum):
     """A new consumer makes the broker reassign all groups, so all open before the first receive and close only in a suspension."""
 
 
-_LIMITED, _TIED_GROUPS = SourceAccess.LIMITED, (Grouping.KEPT, Grouping.FIXED)  # for speed, because each message needs them
+# These are module constants for speed, because each message needs them.
+_LIMITED = SourceAccess.LIMITED
+_TIED_GROUPS = (Grouping.KEPT, Grouping.FIXED)
 
 
 class ConsumerTies:
@@ -91,7 +93,9 @@ class ConsumerTies:
         self.grouping = Grouping.WATCHED if reserves_groups and self.plan.groups != "ignored" else Grouping.IGNORED
         self.access = SourceAccess.UNKNOWN if self.grouping is Grouping.WATCHED and not holds_back else SourceAccess.OPEN
         self.is_suspended = False
-        self._spec, self._reserves_groups, self._holds_back = spec, reserves_groups, holds_back
+        self._spec = spec
+        self._reserves_groups = reserves_groups
+        self._holds_back = holds_back
         self._address = spec.destination.address
         self._traits = QueueTraits(max_consumers=1)  # the cautious assumption, until the broker describes the source
         self._limit = self._admitted = math.inf

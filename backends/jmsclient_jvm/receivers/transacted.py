@@ -141,8 +141,13 @@ class TransactedReceiver(PollingReceiver):
             self._transaction.settle(arrivals, outcome)
 
     def provenance(self, arrival: Arrival) -> tuple[str, float | None] | None:
-        context, spec, content, transaction = self._context, self.spec, arrival.content, self._transaction
-        pattern, timestamp, properties = context.profile.own_ids, content.header("timestamp"), content.properties()
+        context = self._context
+        spec = self.spec
+        content = arrival.content
+        transaction = self._transaction
+        pattern = context.profile.own_ids
+        timestamp = content.header("timestamp")
+        properties = content.properties()
         has_own_id = pattern and timestamp and re.fullmatch(pattern, content.message_id or "")
         has_copies = spec.kind == "topic" or re.search("," if spec.name else "[,*>]", spec.destination.name)  # under one id
         if not has_own_id or has_copies or context.prefetches or any(name.startswith(_FROM_AMQP) for name in properties):
@@ -189,7 +194,10 @@ class TransactedReceiver(PollingReceiver):
         return self._transaction.active in (None, self)
 
     def _fetch(self) -> None:
-        slot, transaction, ties, now = self._slot, self._transaction, self.ties, time.monotonic()
+        slot = self._slot
+        transaction = self._transaction
+        ties = self.ties
+        now = time.monotonic()
         timeout = ties.poll_milliseconds(self._context.poll_milliseconds, now)
         if not self._may_have_consumer():
             self._pause(STANDBY_INTERVAL)
@@ -285,7 +293,8 @@ class SpareReceiver(TransactedReceiver):
         self.executor.post(self._shrink)
 
     def _shrink(self) -> None:
-        sessions, slot = self._context.sessions, self._slot
+        sessions = self._context.sessions
+        slot = self._slot
         is_idle = self._empty_since is not None and time.monotonic() - self._empty_since > SHARE_INTERVAL
         is_needed_elsewhere = sessions.has_shortage or (sessions.is_contended and is_idle)
         if is_needed_elsewhere and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
