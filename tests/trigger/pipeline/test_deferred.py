@@ -193,7 +193,7 @@ def test_time_in_the_buffer_counts_towards_the_hold_limit_and_messages_stay_in_o
         assert first.wait(30)
         clock.advance(8.0)
         proceed.set()
-        wait_until(lambda: trigger.counters["in_progress"] == 1)
+        wait_until(lambda: trigger.counters["in_progress"] == 1 and limited_backend.settlements)
         wait_until(lambda: clock.waiters >= 1)
         clock.advance(1.9)
         wait_until(lambda: trigger.pipeline._time_until_due() is not None)
