@@ -28,3 +28,33 @@ def test_earlier_key_is_honoured_and_new_messages_run_in_order(tmp_path, monkeyp
         with worker:
             wait_until(lambda: "end" in runs)
     assert runs == ["old", "2", "plain", "3", "end"]
+
+
+def test_message_whose_earlier_reading_has_no_key_runs_once(jms, monkeypatch):
+    worker, runs = Worker(history="memory:"), []
+
+    @worker.trigger("orders", id_from=lambda message: message.correlation_id)
+    def handle(order: str) -> None:
+        runs.append(order)
+
+    monkeypatch.setattr(Content, "earlier_reading", without_correlation_id)
+    jms.run(worker)
+    for text in ("first", "repeat"):
+        jms.send("orders", text, correlation_id="1")
+    jms.settled()
+    assert runs == ["first"]
+
+
+def test_elements_without_text_are_distinguished_by_their_attributes(jms):
+    worker, runs = Worker(history="memory:"), []
+
+    @worker.trigger("orders", id_from="xpath:key")
+    def handle(order: str) -> None:
+        runs.append(order)
+
+    jms.run(worker)
+    orders = [f'<order><key><part number="{number}"/></key></order>' for number in (1, 2, 1)]
+    for order in orders:
+        jms.send("orders", order)
+    jms.settled()
+    assert runs == orders[:2]

@@ -10,7 +10,7 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import MessageTooLargeError, ResourceAllocationError, SendError, TransactionRolledBackError
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
-from jmsclient.trigger.state.publication import OutgoingMessage, Publication
+from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from tests.support.fake_jms_sends import line
 
 OUT = parse_destination("out")
@@ -132,3 +132,27 @@ def test_call_with_a_permanent_refusal_does_not_end_the_batching_of_calls_ahead(
     submit("large a1 a2")
     threads.get_nowait()()
     assert attempts == ["large a1 a2", "large", "a1", "b c a2"]
+
+
+@pytest.mark.parametrize(
+    ("force", "fault", "result"),
+    [
+        (True, None, SendInDoubtError),
+        (True, ResourceAllocationError("full"), SendInDoubtError),
+        (False, ResourceAllocationError("full"), SendWithdrawnError),
+        (False, KeyError("a bug"), KeyError),
+    ],
+)
+def test_call_that_is_withdrawn_during_its_attempt_ends_once(force, fault, result):
+    publications, threads, done = [Publication([OutgoingMessage("a", OUT, line("a"))])], SimpleQueue(), []
+
+    def send(destination, contents, deadline, terms):
+        queue.withdraw(publications, force=force)
+        if fault is not None:
+            raise fault
+
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
+    queue.submit(publications, done.append)
+    threads.get_nowait()()
+    assert [type(publication.error) for publication in done] == [result]

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
@@ -412,6 +414,22 @@ def test_decided_and_new_messages_take_turns(backend: ScriptedBackend, history: 
         proceed.set()
         wait_until(lambda: len(ran) == 22)
     assert "".join(ran) == "ddddNNNNddddNNNNdddddd"
+
+
+@pytest.mark.rule("TR-34")
+def test_decided_and_new_messages_run_once_if_a_commit_takes_every_delivered_message(history, polls):
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True)) as backend:
+        ran, worker = [], Worker(backend.url, history=history)
+
+        @worker.trigger(Q, transacted=True)
+        def book(body: str) -> None:
+            ran.append(body)
+
+        decided, new = park_decided(history, 14), [f"new {number}" for number in range(6)]
+        backend.deliver(Q, new)
+        with worker:
+            wait_until(lambda: len(ran) >= 20)
+    assert sorted(ran, key=lambda body: body in new) == decided + new
 
 
 @pytest.mark.rule("TR-62")

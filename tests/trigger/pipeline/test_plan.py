@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from jmsclient.destination import Queue
-from jmsclient.errors import ConfigurationError
+from jmsclient.destination import Queue, Topic
+from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.options import DefaultReadAhead
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.capabilities import Capabilities
@@ -65,3 +65,21 @@ def test_keyed_trigger_that_reads_ahead_receives_its_groups_in_order(flag, concu
     lane = Declaration(name="book", destination=source, function=lambda body: None, concurrency=4, order_by="JMSXGroupID")
     plan = plan_lane(lane, 0, capabilities, receiver_spec(lane, capabilities), None, DefaultReadAhead.UNKNOWN)
     assert plan.sessions.concurrency == concurrency
+
+
+@pytest.mark.parametrize(
+    ("missing", "settings", "text"),
+    [
+        ("selectors", {"selector": "urgent"}, "does not support selectors"),
+        ("shared_subscriptions", {"adopt": "shared"}, "has no shared subscriptions"),
+        ("shared_subscriptions", {"transacted": True, "parallel_lanes": 2}, "an unshared subscription allows only one"),
+    ],
+)
+def test_subscription_that_the_broker_cannot_provide_is_refused(missing, settings, text):
+    trigger = Declaration(name="book", destination=Topic("orders"), function=lambda body: None, subscription="billing", **settings)
+    with pytest.raises(UnsupportedFeatureError, match=text):
+        receiver_spec(trigger, replace(JMS, durable_subscriptions=True, ignores_selectors=True, **{missing: False}))
+
+
+def test_java_client_without_a_session_limit_holds_a_message_per_handler():
+    assert plans(replace(JMS, max_unsettled=None), concurrency=50)[0].declaration.window == 50

@@ -1,5 +1,7 @@
 """How many messages a lane may hold, for each kind of trigger (RA-9)."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from jmsclient import DefaultReadAhead, Queue, Topic
@@ -7,6 +9,8 @@ from jmsclient.history import open_history
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.plan import plan_lane
+from jmsclient.trigger.pipeline.sizing import SessionPlan, SessionWindow
+from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 from jmsclient.trigger.subscription import receiver_spec
 
 pytestmark = pytest.mark.rule("RA-9")
@@ -91,3 +95,26 @@ def test_search_for_a_free_key_is_limited_per_key_and_per_handler(policy, keys, 
 @pytest.mark.parametrize(("pace", "size"), [(1, 20), (12, 60), (100, 80)])
 def test_search_counts_on_full_batches_only_as_far_as_the_pace_confirms(pace, size):
     assert sizing(ALL, concurrency=2, batch=4, order_by="key").searching(90, range(90), 4, [0.5], None, pace=pace) == size
+
+
+def item_with(**attributes):
+    item = WorkItem(None, None, "1", "uuid", "token")
+    vars(item).update(attributes)
+    return item
+
+
+@pytest.mark.parametrize(
+    ("call", "window"),
+    [
+        (item_with(), 2),
+        (item_with(retries=1), 8),
+        (item_with(entry=object()), 8),
+        (item_with(unrecorded=True), 8),
+        (ResolverCall(item_with(), None, 0.0), 8),
+    ],
+)
+def test_only_a_first_run_that_skips_the_history_shrinks_the_session_window(call, window):
+    plan = SessionPlan(minimum=2, limit=8, concurrency=2, may_receive_ahead=True, may_share=True, may_group=False)
+    sessions = SessionWindow(plan, batch=1)
+    sessions.observe([item_with(claimed=True), call])
+    assert sessions.fit(SimpleNamespace(is_bypassed=False, probe_at=None), waiting=0) == window
