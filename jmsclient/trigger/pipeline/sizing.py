@@ -24,6 +24,10 @@ MAX_BLOCKED_WORK = 5.0
 """The seconds of work that paced read ahead may buffer in search of a free `order_by` key, for each key and each handler."""
 MAX_UNMEASURED = 20
 """The number of messages that this search may buffer in total until a call has shown how long they take."""
+RECENT_CALLS = 20
+"""The number of calls from whose mean duration this search estimates the buffered work."""
+SEARCH_GROWTH = 0.25
+"""The fraction by which read ahead enlarges the buffer in each step of this search, to save round trips."""
 MIN_DISCARDABLE = 10
 """The smallest paced buffer under DELIVER_CURRENT, where a stop does not have to run it."""
 ORDERED_FACTOR = 4
@@ -62,30 +66,34 @@ class BufferSizing:
         is_fixed: bool,
     ) -> None:
         """`is_fixed` is whether a setting, the transaction or a non-durable subscription dictates the size."""
-        window, lanes = declaration.window, declaration.parallel_lanes
-        discards = declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
-        self.window = read_ahead or window
+        reads_ahead = read_ahead > 0
+        self._reads_ahead = reads_ahead
+        self._batch = declaration.batch
+        self._concurrency = declaration.concurrency
+        self.window = read_ahead or declaration.window
         """The limit on requested, buffered and running messages. The pace never changes it."""
-        prefetches = declaration.prefetch is None or (sessions is not None and sessions.may_receive_ahead)
-        self.is_paced = declaration.rate_limit is not None or (not is_fixed if read_ahead else prefetches)
-        self.max_deferred = max(1, window // 2) if capabilities.prefetch_by_default else max(window, read_ahead)
-        self.allowance: int | None = None
+        self.is_paced = _is_paced(declaration, sessions, reads_ahead=reads_ahead, is_fixed=is_fixed)
+        if capabilities.prefetch_by_default:
+            self.max_deferred = max(1, declaration.window // 2)
+        else:
+            self.max_deferred = max(declaration.window, read_ahead)
+        self.allowance = None if reads_ahead or is_fixed else _allowance(declaration, number, capabilities.max_unsettled)
         """The number of waiting messages that do not count against the window, or None if the lane has no allowance."""
-        if declaration.durable and not (read_ahead or is_fixed or declaration.serial):
-            share, limit = len(range(number % lanes, MAX_EXEMPT, lanes)), capabilities.max_unsettled
-            self.allowance = share if limit is None else min(share, limit - window)
-        self._floor = MIN_DISCARDABLE if read_ahead and discards else 0
-        self._limits_search = read_ahead > 0 and not (is_fixed or discards)  # because a stop has to run the buffer
-        self._batch, self._concurrency, self._reads_ahead = declaration.batch, declaration.concurrency, read_ahead > 0
+        stop_discards = declaration.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
+        self._floor = MIN_DISCARDABLE if reads_ahead and stop_discards else 0
+        stop_runs_buffer = reads_ahead and not stop_discards
+        self._limits_search = stop_runs_buffer and not is_fixed
 
     def paced(self, pace: int, idle_slots: int, rate: float | None, remaining: int = 0) -> int:
         """Return how many messages to prefetch if the handlers start `pace` per period, and `idle_slots` have no message.
 
         A lane that requests in bulk passes the number of `remaining` messages, and gets no more while those nearly suffice.
         """
-        limit = max(self._batch, pace)
-        target = (max(self._floor, limit) if rate is None else min(limit, int(rate * PACING_PERIOD))) + idle_slots
-        if limit < self.window and target * REFILL_FRACTION < remaining < target:
+        per_period = max(self._batch, pace)
+        reserve = max(self._floor, per_period) if rate is None else min(per_period, int(rate * PACING_PERIOD))
+        target = reserve + idle_slots
+        nearly_suffices = target * REFILL_FRACTION < remaining < target
+        if nearly_suffices and per_period < self.window:
             return max(self._floor, remaining)
         return target
 
@@ -93,26 +101,52 @@ class BufferSizing:
         self, buffered: int, keys: Iterable[object], idle_slots: int, durations: Sequence[float], rate: float | None, *, pace: int
     ) -> int:
         """Return how many messages to prefetch if all buffered ones have busy `keys`. `durations` are those of recent calls."""
-        wanted = buffered + max(idle_slots, buffered // 4 if self._reads_ahead and rate is None else 0)  # to save round trips
+        growth = int(buffered * SEARCH_GROWTH) if self._reads_ahead and rate is None else 0
+        wanted = buffered + max(idle_slots, growth)
         if not self._limits_search:
             return wanted
         if rate is not None:
             wanted = min(wanted, int(rate * MAX_BLOCKED_WORK))
         if not durations:
             return min(wanted, MAX_UNMEASURED)
-        recent = list(islice(reversed(durations), 20))
-        seconds = sum(recent) / len(recent)
-        if wanted * seconds <= MAX_BLOCKED_WORK:
+        recent = list(islice(reversed(durations), RECENT_CALLS))
+        seconds_per_call = sum(recent) / len(recent)
+        if wanted * seconds_per_call <= MAX_BLOCKED_WORK:
             return wanted
-        calls = int(MAX_BLOCKED_WORK / seconds)
-        room = calls - max(Counter(keys).values(), default=0)  # every further message may have the most frequent key
+        calls_in_a_row = int(MAX_BLOCKED_WORK / seconds_per_call)
+        # Messages with one key run in a row, and every further message may have the most frequent key.
+        room_for_key = calls_in_a_row - max(Counter(keys).values(), default=0)
+        return min(wanted, buffered + room_for_key, self._limit_for_handlers(calls_in_a_row, pace))
+
+    def _limit_for_handlers(self, calls_in_a_row: int, pace: int) -> int:
+        """Return how many messages all handlers can run within `MAX_BLOCKED_WORK`, in which each makes `calls_in_a_row` calls."""
+        calls = calls_in_a_row * self._concurrency
         # A fuller batch may take longer, so a call counts for several messages only as far as the pace confirms it.
-        batched = min(calls * self._concurrency * self._batch, int(pace * MAX_BLOCKED_WORK / PACING_PERIOD))
-        return min(wanted, buffered + room, max(calls * self._concurrency, batched))
+        in_batches = min(calls * self._batch, int(pace * MAX_BLOCKED_WORK / PACING_PERIOD))
+        return max(calls, in_batches)
 
     def exempt(self, sizes: Iterable[int], max_bytes: int) -> int:
         """Return how many waiting messages with these sizes fit into the allowance."""
         return sum(total <= max_bytes for total in accumulate(islice(sizes, self.allowance or 0)))
+
+
+def _is_paced(declaration: Declaration, sessions: SessionPlan | None, *, reads_ahead: bool, is_fixed: bool) -> bool:
+    """Return whether the number of prefetched messages follows the handlers' pace, instead of filling the window."""
+    if declaration.rate_limit is not None:
+        return True
+    if reads_ahead:
+        return not is_fixed
+    return declaration.prefetch is None or (sessions is not None and sessions.may_receive_ahead)
+
+
+def _allowance(declaration: Declaration, number: int, max_unsettled: int | None) -> int | None:
+    """Return the share of `MAX_EXEMPT` for the lane with this number, as far as its receiver can hold more than the window."""
+    if declaration.serial or not declaration.durable:
+        return None
+    share, remainder = divmod(MAX_EXEMPT, declaration.parallel_lanes)
+    if number % declaration.parallel_lanes < remainder:
+        share += 1
+    return share if max_unsettled is None else min(share, max_unsettled - declaration.window)
 
 
 class SessionWindow:
@@ -141,7 +175,10 @@ class SessionWindow:
     def observe(self, calls: Iterable[WorkItem | ResolverCall]) -> None:
         """Learn from the calls that are about to start whether the history would recognise a redelivery."""
         for item in calls:
-            if not isinstance(item, WorkItem) or item.entry is not None or item.retries or item.unrecorded:
+            if not isinstance(item, WorkItem):
+                continue
+            was_seen_before = item.entry is not None or item.retries
+            if was_seen_before or item.unrecorded:
                 continue
             if item.claimed:
                 self._is_cautious = item.history_lost
@@ -157,20 +194,33 @@ class SessionWindow:
 
 
 def plan_sessions(declaration: Declaration, max_unsettled: int | None, *, is_shareable: bool, broker_orders: bool) -> SessionPlan:
-    """`is_shareable` is whether the source allows several consumers, as a queue or a shared durable subscription does."""
+    """Return the bounds of a lane's window, and how its messages may use sessions.
+
+    `is_shareable` is whether the source allows several consumers, as a queue or a shared durable subscription does.
+    `broker_orders` is whether the broker keeps the order of the `order_by` keys among those consumers.
+    """
     if broker_orders:
         declaration = replace(declaration, order_by=None)
-    has_history, is_keyed = declaration.history is not None, declaration.order_key is not None
-    needed = declaration.prefetch or declaration.capacity * (ORDERED_FACTOR if is_keyed else 1)
-    largest = declaration.window if has_history and not declaration.serial else needed
-    limit = min(largest, max_unsettled or largest)
-    is_parallel = is_shareable and declaration.concurrency > 1 and not is_keyed
-    may_share = declaration.durable and declaration.on_error != "redeliver"
+    minimum, limit = _window_bounds(declaration, max_unsettled)
+    receives_in_parallel = is_shareable and declaration.concurrency > 1 and declaration.order_key is None
+    has_safe_room = declaration.durable and minimum < limit  # after a crash, the history shows which messages had not started
+    may_share_commits = declaration.durable and declaration.on_error != "redeliver"
     return SessionPlan(
-        minimum=min(needed, limit),
+        minimum=minimum,
         limit=limit,
-        concurrency=declaration.capacity if is_parallel else 1,
-        may_receive_ahead=is_parallel and declaration.durable and declaration.batch == 1 and needed < limit,
-        may_share=may_share and not declaration.serial,
-        may_group=may_share and is_shareable and declaration.batch > 1,
+        concurrency=declaration.capacity if receives_in_parallel else 1,
+        may_receive_ahead=receives_in_parallel and has_safe_room and declaration.batch == 1,
+        may_share=may_share_commits and not declaration.serial,
+        may_group=may_share_commits and is_shareable and declaration.batch > 1,
     )
+
+
+def _window_bounds(declaration: Declaration, max_unsettled: int | None) -> tuple[int, int]:
+    """Return the smallest and the largest size of a `SessionWindow`."""
+    factor = 1 if declaration.order_key is None else ORDERED_FACTOR
+    needed = declaration.prefetch or declaration.capacity * factor
+    may_grow = declaration.history is not None and not declaration.serial
+    limit = declaration.window if may_grow else needed
+    if max_unsettled:
+        limit = min(limit, max_unsettled)
+    return min(needed, limit), limit
