@@ -277,7 +277,7 @@ PLANTED = {
         {**SERIAL, "micro_batch": 3, "transacted": False, "durations": [1], "faults": [restart], "points": ["handler"]},
     ),
     "failed-start-leaves-a-thread": PlantedFault(
-        "trigger.lane:Lane.__init__",
+        "trigger.lane:Lane._open_receiver",
         "self.close_session()",
         "pass",
         "nothing_is_stuck",
