@@ -54,9 +54,13 @@ class CrashGuard:
             if not self.is_restricted:
                 self.is_restricted = True
                 self._intake.resize(1)
-        elif self.is_restricted and (
-            (buffer.checked_out and not self._claiming)
-            or any(arrival.delivery_count < SUSPECT_DELIVERY_COUNT for arrival in buffer.queue.copy())
-        ):
+        elif self.is_restricted and self._holds_ordinary_message():
             self.is_restricted = False
             self._intake.resize(self._window)
+
+    def _holds_ordinary_message(self) -> bool:
+        """Return whether a lane without suspects has a message whose claim or low delivery count shows that it is not one."""
+        buffer = self._intake.buffer
+        if buffer.checked_out and not self._claiming:
+            return True
+        return any(arrival.delivery_count < SUSPECT_DELIVERY_COUNT for arrival in buffer.queue.copy())

@@ -162,12 +162,13 @@ class DeferredMessages:
                 self._settlements.queue_settlement(arrival, RELEASE)
         elif self._duplicates and self._max_hold < math.inf and self._next_release_time() <= now:
             self._release(now)
-        any_due = not len(self) or bool(self._duplicates and (self._ended_keys or self._duplicates[0][0] <= now))
+        is_duplicate_due = self._duplicates and (self._ended_keys or self._duplicates[0][0] <= now)
+        may_resume = is_duplicate_due or not len(self)
         while self._failed and self._failed[0][0] <= now:
             _, _, item, outcome = heapq.heappop(self._failed)
             self._settlements.release(item, outcome)
-            any_due = True
-        if self._has_paused_fetching and any_due:
+            may_resume = True
+        if self._has_paused_fetching and may_resume:
             self._has_paused_fetching = False
             self._demand.resume(Pause.DEFERRED)
 
@@ -223,12 +224,9 @@ class DeferredMessages:
         Only runs of this trigger count. The result is True at most once per run.
         """
         entry = item.entry
-        if (
-            entry is None
-            or not entry.lease_alive
-            or entry.token in self._rechecked_tokens
-            or not self._in_flight.duplicate_waiters.has_run_ended(entry.token)
-        ):
+        if entry is None or not entry.lease_alive:  # the history has reported no running call
+            return False
+        if entry.token in self._rechecked_tokens or not self._in_flight.duplicate_waiters.has_run_ended(entry.token):
             return False
         self._rechecked_tokens.append(entry.token)
         return True
