@@ -138,12 +138,14 @@ class LanePool:
         return len(self._lanes) < len(self._lane_numbers) and len(self._lanes) - len(self._stopping) <= self._peak
 
     def _run(self) -> None:
-        check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
+        check_at = self._clock.monotonic() + IDLE_TIMEOUT
+        may_add = True
         while True:
             if self._clock.monotonic() >= check_at:
                 with self._lock:
                     self._stop_surplus()
-                check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
+                check_at = self._clock.monotonic() + IDLE_TIMEOUT
+                may_add = True
             self._remove_ended()
             with self._lock:
                 needs_lane = self._needs_lane()

@@ -26,7 +26,8 @@ def is_plain_data(value: object) -> bool:
 
 def decoded_argument(decode: Decoder, hint: Any, *, for_key: bool) -> Callable[[Message, object], Any]:
     """Return the argument that passes a message's decoded body to a parameter with this annotation."""
-    convert, read = DataConverter(hint).convert, decode_for_key if for_key else _call_decoder
+    convert = DataConverter(hint).convert
+    read = decode_for_key if for_key else _call_decoder
 
     def argument(message: Message, _: object) -> Any:
         body = read(decode, message)

@@ -39,7 +39,8 @@ def element_key(element: Any) -> str:
     if not any(isinstance(child.tag, str) for child in element) or not (text or any(values)):
         return text
     key = ElementKey(_canonical(element, _local_names))
-    key.qualified, key.joined_text = _canonical(element, lambda part: (part.tag, part.items())), text
+    key.qualified = _canonical(element, lambda part: (part.tag, part.items()))
+    key.joined_text = text
     return key
 
 
@@ -54,7 +55,8 @@ def _local_names(element: Any) -> tuple[str, list[tuple[str, str]]]:
 def _canonical(element: Any, names_of: Callable[[Any], tuple[str, list[tuple[str, str]]]]) -> str:
     """Write an element without prefixes or indentation, and hash a long one."""
     tag, items = names_of(element)
-    tag, text = tag.translate(_ESCAPES), element.text or ""
+    tag = tag.translate(_ESCAPES)
+    text = element.text or ""
     attributes = (f' {name.translate(_ESCAPES)}="{value.translate(_ESCAPES)}"' for name, value in sorted(items))
     parts = ["<", tag, *attributes, ">"]
     for child in element:

@@ -80,7 +80,8 @@ def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Call
 
 def _follow(steps: list[str], root: Any) -> list[Any]:
     """Find the matches of a path step by step, because ElementTree takes quadratic time for a position such as `[1]`."""
-    parents, matches = {child: parent for parent in root.iter() for child in parent}, [root]
+    parents = {child: parent for parent in root.iter() for child in parent}
+    matches = [root]
     for step in steps:
         if position := _POSITION.fullmatch(step):
             index = int(position[1] or position[2] or 0) - 1

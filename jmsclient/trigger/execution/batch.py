@@ -76,7 +76,8 @@ def transaction_groups(items: Iterable[WorkItem], size: int) -> list[list[WorkIt
     """Divide messages into the batches of a handler that takes a history transaction, keeping their order."""
     groups: list[list[WorkItem]] = []
     for alone, adjacent in groupby(items, lambda item: item.runs_alone or item.attempt > MAX_SHARED_ATTEMPTS):
-        members, step = list(adjacent), 1 if alone else size
+        members = list(adjacent)
+        step = 1 if alone else size
         groups += [members[start : start + step] for start in range(0, len(members), step)]
     return groups
 

@@ -38,7 +38,9 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
 
 
 def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
-    name, address, max_deliveries = declaration.name, declaration.destination.address, declaration.max_deliveries
+    name = declaration.name
+    address = declaration.destination.address
+    max_deliveries = declaration.max_deliveries
     # The trigger dead-letters a message only on delivery number `max_deliveries + 1`.
     if limit is not None and limit <= max_deliveries:
         text = (

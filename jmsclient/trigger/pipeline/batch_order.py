@@ -37,7 +37,8 @@ class BatchOrder:
 
     def restrict(self, ready: list[WorkItem | ResolverCall]) -> None:
         """Replace the messages in `ready` with those of the next call, if it may start."""
-        arrived, known = [job for job in ready if isinstance(job, WorkItem)], set(self._unfinished)
+        arrived = [job for job in ready if isinstance(job, WorkItem)]
+        known = set(self._unfinished)
         self._unfinished += [item for item in arrived if item not in known]
         self._held.update(arrived)
         self._release_displaced()

@@ -191,10 +191,12 @@ class DeferredMessages:
         if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported_ids:
             return
         self._reported_ids.append(message_id)
-        name, order_key = self._declaration.name, self._in_flight.order_key
+        name = self._declaration.name
+        order_key = self._in_flight.order_key
         others = "all others" if order_key is None else f"others with the same {order_key!r}"
         lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
-        owner, lease_hint = None if item.entry is None else item.entry.owner, ""
+        owner = None if item.entry is None else item.entry.owner
+        lease_hint = ""
         if has_failed:
             description = "failed and will be redelivered"
         elif owner and is_dead(owner):

@@ -45,7 +45,8 @@ class Leases:
     def begin_all(self, items: Sequence[WorkItem], reply: Reply) -> None:
         """Mark the messages as claimed with this reply, and schedule their first renewal."""
         now = self._clock.monotonic()
-        renew_at, fencing_token = now + self._lease / 3, reply.fencing_token
+        renew_at = now + self._lease / 3
+        fencing_token = reply.fencing_token
         for item in items:
             item.claimed = True
             item.fencing_token = fencing_token

@@ -78,8 +78,10 @@ class WindDown:
         count = waiting + self._intake.buffer.released - self._released_before
         if not count:
             return
-        name, prefetch = self._declaration.name, self._intake.buffer.window
-        grace, seconds = round(max(0.0, deadline - self._started_at), 1), round(self._call_duration(), 3)
+        name = self._declaration.name
+        prefetch = self._intake.buffer.window
+        grace = round(max(0.0, deadline - self._started_at), 1)
+        seconds = round(self._call_duration(), 3)
         if self._suspension.blocks_buffer:
             cause = f"it is suspended ({self._suspension.reason}), so it cannot run them first"
         elif not waiting or len(self._deferred):

@@ -95,7 +95,8 @@ class HistoryClient:
         The commands may be split over several calls to the store. `on_replies` is called once per call, and `on_unconfirmed` once
         per message.
         """
-        start, count = 0, len(items)
+        start = 0
+        count = len(items)
         while self._command_count + count - start >= self._send_threshold:
             # `end` equals `start` if the queued background writes have already reached the send threshold.
             end = start + max(0, int(self._send_threshold) - self._command_count)
@@ -133,7 +134,8 @@ class HistoryClient:
 
     def forget(self, token: str) -> bool:
         """Remove the queued commands with this token (TR-50). Return whether there were any."""
-        previous_count, waiting = self._command_count, self._waiting
+        previous_count = self._command_count
+        waiting = self._waiting
         self._waiting, self._command_count = [], 0
         for batch, items, on_replies, on_unconfirmed in waiting:
             if token not in batch.tokens:
@@ -310,7 +312,8 @@ class HistoryCommands:
 
     def release(self, item: WorkItem, to: State, lease: float, reason: str | None = None) -> Release:
         """Return the command that moves a claimed entry to the state `to`, keeping a lease of `lease` seconds."""
-        reason, body_hash = reason or to.value, self.hash_failure(item) if to is State.FAILED else None
+        reason = reason or to.value
+        body_hash = self.hash_failure(item) if to is State.FAILED else None
         return Release(**self.key(item), history_ttl=self._unfinished_ttl, to=to, lease=lease, reason=reason, body_hash=body_hash)
 
     def renew(self, item: WorkItem) -> Renew:
@@ -382,7 +385,8 @@ def unclaimed_completion(declaration: Declaration, item: WorkItem) -> Complete:
 
     The completion creates an entry under the message's token, which makes it idempotent.
     """
-    token, ttl = f"{item.token}-sequel" if item.call.is_follow_up else item.token, declaration.history_ttl
+    token = f"{item.token}-sequel" if item.call.is_follow_up else item.token
+    ttl = declaration.history_ttl
     return Complete(trigger=declaration.name, id=token, source="outbox", token=token, history_ttl=ttl, outgoing=item.outgoing)
 
 

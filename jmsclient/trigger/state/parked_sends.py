@@ -99,7 +99,8 @@ def send_again(history: DocumentHistory, parked: ParkedMessage, by: str) -> None
 
 def _restore_message(uri: str, envelope: bytes) -> Outgoing:
     """Rebuild a message with its original id and times, so that a consumer can recognize it as a duplicate."""
-    destination, stored = parse_destination(uri), decode(envelope)
+    destination = parse_destination(uri)
+    stored = decode(envelope)
     content = build_content(
         Message.received(stored, 1),
         destination=destination,

@@ -93,7 +93,9 @@ def group_repeated_ids(messages: Sequence[OutgoingMessage]) -> None:
         return
     for part in by_destination(messages):
         keys = [(message.token, message.content.properties().get(DUPLICATE_ID)) for message in part.messages]
-        last, end, group = {key: index for index, key in enumerate(keys) if key[1] is not None}, -1, None
+        last = {key: index for index, key in enumerate(keys) if key[1] is not None}
+        end = -1
+        group = None
         for index, (key, message) in enumerate(zip(keys, part.messages, strict=True)):
             if index > end:
                 group = message.content.message_id if last.get(key, index) > index else None
@@ -185,7 +187,8 @@ class Publication:
 
         Return the messages of the attempt that remain unconfirmed.
         """
-        part, unconfirmed = self.parts[0], []
+        part = self.parts[0]
+        unconfirmed = []
         for message in self.attempted:
             part.messages.popleft()
             message.confirmed = ids is None or message.content.message_id in ids
