@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient import Delivery, Retry, TransientError, Worker, connect
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger.state.in_flight import InFlight
@@ -71,7 +71,9 @@ def test_standstill_begins_at_the_limit_and_ends_with_the_outage(backend, tmp_pa
         assert 28 <= count <= 30
         assert "prefetch" in standstill.cause
         clock.advance(4)
-        wait_until(lambda: trigger.counters["retrying"] == count + 10 and waiting(trigger) >= count)
+        wait_until(lambda: trigger.counters["retrying"] == 2 * count and waiting(trigger) >= count)  # every first retry
+        clock.advance(4)
+        wait_until(lambda: trigger.counters["retrying"] == 2 * count + 10 and waiting(trigger) >= count)
         assert (trigger.standstills["retry"], trigger.buffer["fetched"]) == (standstill, count)
         assert [event.name for event in events].count("retries_fill_window") == 1
         is_up.set()
@@ -135,16 +137,23 @@ def test_abandoned_call_suspends_only_a_trigger_that_suspends_on_failures(start,
 
 @pytest.fixture
 def outage(tmp_path, with_manual_clock):
-    """Return a function that starts a trigger whose window waits for `window_delay`, and that has two due retries beyond it."""
+    """Return a function that starts a trigger whose window waits for `window_delay`, and that has two due retries beyond it.
+
+    Those are second retries, unless `times` allows only one.
+    """
     with ExitStack() as stack:
 
         def begin(clock, window_delay=600, times=5, **capabilities):
             broker = stack.enter_context(ScriptedBackend(replace(DEFAULT_CAPABILITIES, **capabilities)))
             worker, runs = with_manual_clock(Worker(broker.url, history=f"sqlite:{tmp_path}/history.db")), []
+            punctual_retries = 1 if times > 1 else 0
+            earlier_runs = 2 * (1 + punctual_retries)
 
             @worker.trigger("orders", name="t", concurrency=4, retry=Retry(times), on_error="acknowledge")
-            def call(customer: str):
+            def call(customer: str, delivery: Delivery):
                 runs.append(customer)
+                if customer == "beyond" and delivery.attempt <= punctual_retries:
+                    raise TransientError(retry_after=0)
                 if customer != "up":
                     raise TransientError(retry_after=window_delay if customer == "inside" else 1)
 
@@ -154,11 +163,11 @@ def outage(tmp_path, with_manual_clock):
                     trigger.pipeline.post((iterated := threading.Event()).set)
                     assert iterated.wait(TIMEOUT)
                     wait_until(lambda: waiting(trigger) == trigger.pipeline.active_messages)
-                return runs.count("beyond") - 2
+                return runs.count("beyond") - earlier_runs
 
             trigger = stack.enter_context(worker).triggers["t"]
             broker.deliver("orders", ["inside"] * 10 + ["beyond"] * 2)
-            wait_until(lambda: waiting(trigger) == 12)
+            wait_until(lambda: trigger.counters["retrying"] == 10 + earlier_runs and waiting(trigger) == 12)
             assert retries_after(2) == 0
             return broker, worker, retries_after
 
@@ -185,6 +194,24 @@ def test_postponement_ends_before_the_hold_limit(outage, clock):
 def test_last_retry_waits_again_once_it_is_in_the_window(outage, clock):
     _, _, retries_after = outage(clock, window_delay=5, times=1)
     assert [retries_after(3), retries_after(0.5), retries_after(1)] == [0, 0, 2]
+
+
+def test_earlier_retry_also_waits_again_once_it_is_in_the_window(outage, clock):
+    _, _, retries_after = outage(clock, window_delay=5, times=3)
+    assert [retries_after(3), retries_after(5), retries_after(5)] == [0, 0, 0]  # the window's messages use up their retries
+    assert [retries_after(0.5), retries_after(1)] == [0, 2]
+
+
+def test_first_retry_runs_on_time_behind_messages_that_wait_for_it(start):
+    def store(body: str, delivery: Delivery):
+        if body == "line":
+            raise TransientError(retry_after=0.05)
+        if delivery.attempt == 1:
+            raise TransientError(retry_after=0.01)
+
+    trigger = start(store, ["line"] * 12 + ["order"], concurrency=4, retry=Retry(10_000))
+    wait_until(lambda: trigger.counters["completed"] == 1)
+    assert trigger.counters["dead_lettered"] == 0
 
 
 @pytest.mark.parametrize("is_free", [True, False])
