@@ -6,22 +6,19 @@ import signal
 import sys
 import tempfile
 import textwrap
-import time
 from collections import Counter
 from importlib.metadata import version
 from pathlib import Path
 
 from jmsclient import ConfigurationError, JmsClientError
 from tests.acceptance.catalogue import all_scenes
-from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, SCENE_TIMEOUT, STEP_TIMEOUT, Result, Runner
+from tests.acceptance.runner import FAILED, NOT_APPLICABLE, NOT_RUN, PASSED, Result, Runner
 from tests.acceptance.target import Target
 
 USAGE = "usage: make acceptance URL=... QUEUES=A,B,C [TOPIC=T] [HISTORY=URL] [SPECIAL=KIND=QUEUE,...] [SCENES=WORD,WORD]"
 LOG = Path("build/acceptance.log")
-TIME_FOR_SCENES = 590 - 3 * STEP_TIMEOUT
-"""Seconds after which only the last clean-up runs, so that the whole run takes less than ten minutes."""
-RESERVE_PER_SCENE = 5
-"""Seconds that a hanging scene must leave for each later scene."""
+MAX_HANGS = 3
+"""The run stops if this many scenes in a row hang, because the server has then probably stopped responding."""
 
 
 def argument(name):
@@ -51,20 +48,24 @@ def selected_scenes():
     raise ConfigurationError("SCENES matches no scene; give words from the report's first column, as in SCENES=reply,outbox")
 
 
-def run_scenes(runner, names, deadline):
-    """Return each scene's result. A scene that did not get its turn counts as failed."""
-    results, reason = {}, "time ran out"
+def run_scenes(runner, names):
+    """Return each scene's result, including the scenes that did not get their turn."""
+    results = {}
+    hangs = 0
+    reason = f"{MAX_HANGS} scenes in a row hung"
     try:
         for number, name in enumerate(names, 1):
-            runner.recover(deadline)
-            if (remaining := deadline - time.monotonic()) < RESERVE_PER_SCENE:
+            result = results[name] = runner.run(name)
+            print(f"{number}/{len(names)} {name.replace('_', ' ')}: {result.outcome}", file=sys.stderr)
+            if result.timed_out:
+                hangs += 1
+            elif result.outcome != NOT_APPLICABLE:  # such a scene may not have needed the server
+                hangs = 0
+            if hangs == MAX_HANGS:
                 break
-            share = max(remaining - RESERVE_PER_SCENE * (len(names) - number), 4 * RESERVE_PER_SCENE)
-            results[name] = runner.run(name, min(SCENE_TIMEOUT, share, remaining))
-            print(f"{number}/{len(names)} {name.replace('_', ' ')}: {results[name].outcome}", file=sys.stderr)
     except KeyboardInterrupt:
         reason = "interrupted"
-    return {name: results.get(name, Result(FAILED, f"not run: {reason}")) for name in names}
+    return {name: results.get(name, Result(NOT_RUN, reason)) for name in names}
 
 
 def report(provider, results):
@@ -92,11 +93,10 @@ def write_log(results):
 
 def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up, as after Ctrl+C
-    deadline = time.monotonic() + TIME_FOR_SCENES
     try:
         target, names = read_target(), selected_scenes()
         with tempfile.TemporaryDirectory() as folder, Runner(target, Path(folder)) as runner:
-            results = run_scenes(runner, names, deadline)
+            results = run_scenes(runner, names)
             strays = runner.stray_queues()
     except (JmsClientError, KeyboardInterrupt) as error:
         print(f"acceptance: {str(error) or 'interrupted; the queues may still have test messages'}", file=sys.stderr)
@@ -114,7 +114,7 @@ def main():
         print(f"\nThe broker may have recreated these temporary queues; if so, delete them: {', '.join(strays)}")
     if target.history_url:
         print(f"\nThis run's history entries are in the namespaces that begin with {target.prefix}.")
-    return int(any(result.outcome == FAILED for result in results.values()))
+    return int(any(result.outcome in (FAILED, NOT_RUN) for result in results.values()))
 
 
 if __name__ == "__main__":

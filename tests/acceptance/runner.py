@@ -3,13 +3,11 @@
 Scenes that pass share the process, because starting Java takes longer than most scenes.
 """
 
-import math
 import os
 import signal
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import suppress
 from multiprocessing import Pipe
 from pathlib import Path
@@ -19,6 +17,7 @@ from jmsclient import ConfigurationError
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 
 PASSED, FALLBACK, FAILED, NOT_APPLICABLE = "passed", "fallback", "failed", "not applicable"
+NOT_RUN = "not run"
 SCENE_TIMEOUT = 100.0
 STEP_TIMEOUT = 45.0
 """Seconds for each check before the scenes, and for each step of a clean-up."""
@@ -29,6 +28,7 @@ class Result(NamedTuple):
     outcome: str
     detail: str = ""
     log: str = ""
+    timed_out: bool = False
 
 
 class Runner:
@@ -69,12 +69,12 @@ class Runner:
         self._has_failed |= self._needs_clean_up
         return result
 
-    def recover(self, deadline=math.inf):
+    def recover(self):
         """If the last scene failed, delete its subscription and its messages, including the parked ones."""
         if self._needs_clean_up:
             self.clean_up_errors = {}
             for action in ("unsubscribe", "purge", "settle"):
-                result = self._call(action, timeout=max(0, min(STEP_TIMEOUT, deadline - time.monotonic())))
+                result = self._call(action)
                 if result.outcome == FAILED:
                     self.clean_up_errors[action] = result.detail
             self._needs_clean_up = False
@@ -94,7 +94,7 @@ class Runner:
         self._log.write_bytes(b"")
         if self._process is None:
             self._start()
-        result = Result(FAILED, f"did not finish in {timeout:.0f} s")
+        result = Result(FAILED, f"did not finish in {timeout:.0f} s", timed_out=True)
         try:
             self._pipe.send((action, self._target, folder, arguments))
             if self._pipe.poll(timeout):
@@ -105,7 +105,7 @@ class Runner:
             if result.outcome == FAILED:
                 self._kill()
         hide = self._target.hide_secrets
-        return Result(result.outcome, hide(result.detail), hide(self._log.read_text(errors="replace")))
+        return result._replace(detail=hide(result.detail), log=hide(self._log.read_text(errors="replace")))
 
     def _start(self):
         # The user's own settings could name a production history or other destinations.

@@ -77,7 +77,8 @@ def test_hanging_scene_spoils_neither_the_next_scene_nor_the_clean_up(url, conne
     with Runner(Target(url=url, queues=QUEUES, topic="topic:///T"), tmp_path) as runner:
         connection.send("A", "left behind")
         # The scene waits two seconds for a lease, so it cannot finish in this time.
-        assert runner.run("durable_subscription_survives_a_kill", timeout)[:2] == (FAILED, f"did not finish in {timeout:.0f} s")
+        result = runner.run("durable_subscription_survives_a_kill", timeout)
+        assert (result.outcome, result.detail, result.timed_out) == (FAILED, f"did not finish in {timeout:.0f} s", True)
         assert runner.run("duplicates_run_once_across_a_restart").outcome == PASSED
     assert runner.clean_up_errors == {}
     assert list(administration.subscriptions()) == []
