@@ -7,9 +7,13 @@ import shutil
 import signal
 import subprocess
 import sys
+from importlib import import_module
 
 import pytest
+from redis import Redis
 
+from jmsclient import Worker, connect
+from jmsclient.transport.registry import register, unregister
 from tests.support.docs import generator
 from tests.support.example_projects import EXAMPLES, ROOT
 from tests.support.servers.redis import RedisServer
@@ -40,6 +44,28 @@ def server(tmp_path):
     server = RedisServer(tmp_path, "--appendonly", "yes", "--appendfsync", "always")
     yield server
     server.stop()
+
+
+def test_worker_drains_a_full_redis(server, monkeypatch, request):
+    monkeypatch.syspath_prepend(FOLDER)
+    register("redis-streams", import_module("streams_backend.transport").StreamsBackend())
+    request.addfinalizer(lambda: unregister("redis-streams"))
+    url = f"redis-streams://127.0.0.1:{server.port}"
+    worker = Worker(url)
+    runs = []
+
+    @worker.trigger("jobs")
+    def run(job: str):
+        runs.append(job)
+
+    with connect(url) as connection, Redis("127.0.0.1", server.port) as redis:
+        session = connection.create_session()
+        session.create_consumer("jobs").close()
+        session.create_producer("jobs").send_many(list("abc"))
+        redis.config_set("maxmemory", 1)
+        with worker:
+            wait_until(lambda: redis.xlen("queue:///jobs") == 0)
+    assert runs == list("abc")
 
 
 @pytest.fixture
