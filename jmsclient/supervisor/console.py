@@ -14,14 +14,14 @@ from typing import Any
 
 from jmsclient.concurrency.queries import start_query
 from jmsclient.errors import JmsClientError, StoreError
-from jmsclient.operations.console.process_snapshot import ProcessSnapshot, process_state
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.supervisor.assignment import Assignment
 from jmsclient.supervisor.control import remember_request
 from jmsclient.supervisor.slot import ProcessSlot
 from jmsclient.worker import Worker
 from jmsclient.worker.control_socket import ControlSocket, call
 from jmsclient.worker.heartbeat import STATUS_TTL
-from jmsclient.worker.status import OperatorRequest, apply_request, status_of
+from jmsclient.worker.status import OperatorRequest, apply_request, process_state, status_of
 from jmsclient.worker.worker import current_run
 
 STATUS_TIMEOUT = 1.0

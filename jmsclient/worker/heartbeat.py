@@ -21,6 +21,7 @@ from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, NoticeBoard
 from jmsclient.worker.error_destinations import record_error_destination
+from jmsclient.worker.shared_outboxes import SharedOutboxCheck
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 REQUESTS = "requests.1"
@@ -42,13 +43,16 @@ RECORD_INTERVAL = 3600.0
 class HeartbeatRecord(TypedDict):
     """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success.
 
-    `reads` lists the optional entry formats that the worker understands. Older releases omit it.
+    `reads` lists the optional entry formats that the worker understands. `brokers` has the hosts and ports in its URL, and
+    `outboxes` the triggers whose outboxes it relays from this history. Older releases omit these three.
     """
 
     status: ProcessStatus
     interval: float
     answers: dict[str, str]
     reads: list[str]
+    brokers: list[str]
+    outboxes: list[str]
 
 
 class PostedRequest(TypedDict):
@@ -65,11 +69,15 @@ class Heartbeat:
     executed.
     """
 
-    def __init__(self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
+    def __init__(
+        self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None], brokers: list[str]
+    ) -> None:
         self._on_request = on_request
         self._worker_run = run
         histories = [trigger.declaration.history for trigger in run.triggers.values()]
         self._boards = {history.notices for history in histories if history is not None and history.notices is not None}
+        self._brokers = brokers
+        self._outbox_checks = [SharedOutboxCheck(board, brokers, self._outboxes(board)) for board in self._boards]
         self._interval = interval or 0.0
         self._run_id = run_id(run)
         self._results: FIFOCache[str, str] = FIFOCache(100)
@@ -92,6 +100,8 @@ class Heartbeat:
         self._record_error_destinations()
         while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._send_heartbeat(board) for board in self._boards]
+            for outbox_check in self._outbox_checks:
+                outbox_check.check()
             self._record_error_destinations()
         for board in self._posted_boards:
             with suppress(JmsClientError):  # the status will expire instead
@@ -115,7 +125,12 @@ class Heartbeat:
                 if notice.name != WATCHED and notice.name not in self._results:
                     self._results[notice.name] = self._handle_request(notice.text)
             heartbeat = HeartbeatRecord(
-                status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results), reads=[COMPACT_ENTRIES]
+                status=status_of(self._worker_run),
+                interval=self._interval,
+                answers=dict(self._results),
+                reads=[COMPACT_ENTRIES],
+                brokers=self._brokers,
+                outboxes=self._outboxes(board),
             )
             board.post(HEARTBEATS, self._run_id, json.dumps(heartbeat), STATUS_TTL + self._interval)
         except JmsClientError as error:
@@ -130,6 +145,11 @@ class Heartbeat:
         self._posted_boards.add(board)
         self._failing_boards.discard(board)
         return bool(requests)
+
+    def _outboxes(self, board: NoticeBoard) -> list[str]:
+        """Return the triggers that have an outbox in the board's history."""
+        declarations = [trigger.declaration for trigger in list(self._worker_run.triggers.values())]
+        return [each.name for each in declarations if each.outbox and each.history is not None and each.history.notices is board]
 
     def _handle_request(self, text: str) -> str:
         try:

@@ -11,13 +11,19 @@ from typing import Literal, NotRequired, Protocol, TypedDict
 
 from jmsclient.clock import monotonic
 from jmsclient.events import latest_warnings
-from jmsclient.history.owner import this_process
+from jmsclient.history.owner import is_dead, this_process
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.problems import HealthProblem
 
 LONG_RUN_THRESHOLD = 10.0
 """Seconds after which a running handler is reported, together with its current source location."""
 MAX_LONG_RUNS = 20
+MAX_MISSED_HEARTBEATS = 3
+MIN_HEARTBEAT_TIMEOUT = 15.0
+"""The minimum number of seconds without a heartbeat before a process counts as unresponsive, even if its heartbeat interval is
+short.
+"""
+ProcessState = Literal["alive", "silent", "dead"]
 TriggerAction = Literal["suspend", "resume", "free"]
 
 
@@ -118,6 +124,13 @@ def status_of(run: ReportingRun) -> ProcessStatus:
         warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
         problems=run.problems(),
     )
+
+
+def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
+    """Return the state of a process whose status is `age` seconds old. Only a process on this machine can be recognized as dead."""
+    if is_dead(status["owner"]):
+        return "dead"
+    return "silent" if age > max(MIN_HEARTBEAT_TIMEOUT, MAX_MISSED_HEARTBEATS * interval) else "alive"
 
 
 def apply_request(run: ReportingRun, request: OperatorRequest) -> None:

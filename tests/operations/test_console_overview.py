@@ -49,7 +49,7 @@ def test_console_shows_and_controls_all_workers_of_a_history(shop: Shop) -> None
 
 @pytest.mark.rule("OP-10")
 def test_unresponsive_worker_and_undelivered_action_are_reported(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.operations.console.process_snapshot.MIN_HEARTBEAT_TIMEOUT", 0.0)
+    monkeypatch.setattr("jmsclient.worker.status.MIN_HEARTBEAT_TIMEOUT", 0.0)
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
     shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)

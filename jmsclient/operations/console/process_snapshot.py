@@ -3,18 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
 
-from jmsclient.history.owner import is_dead
 from jmsclient.operations.console.text import process_name
-from jmsclient.worker.status import ProcessStatus
-
-MAX_MISSED_HEARTBEATS = 3
-MIN_HEARTBEAT_TIMEOUT = 15.0
-"""The minimum number of seconds without a heartbeat before a process counts as unresponsive, even if its heartbeat interval is
-short.
-"""
-ProcessState = Literal["alive", "silent", "dead"]
+from jmsclient.worker.status import ProcessState, ProcessStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +26,3 @@ class ProcessSnapshot:
 
     def runs(self, trigger: str) -> bool:
         return any(status["name"] == trigger for status in self.status["triggers"])
-
-
-def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
-    """Return the state of a process whose status is `age` seconds old. Only a process on this machine can be recognized as dead."""
-    if is_dead(status["owner"]):
-        return "dead"
-    return "silent" if age > max(MIN_HEARTBEAT_TIMEOUT, MAX_MISSED_HEARTBEATS * interval) else "alive"

@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.process_snapshot import ProcessSnapshot, process_state
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.worker.heartbeat import REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
-from jmsclient.worker.status import OperatorRequest
+from jmsclient.worker.status import OperatorRequest, process_state
 
 REQUEST_TTL = 20.0
 """Seconds for which a request stays in the history, and for which the console waits for the responses."""
