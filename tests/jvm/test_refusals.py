@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient.errors import ConnectionLostError, IllegalStateError
+from jmsclient.errors import ConnectionLostError, IllegalStateError, MessageTooLargeError
 from jmsclient.testing import ManualClock
 from jmsclient_jvm.errors import AddressMissingError, standard_error
 from jmsclient_jvm.refusals import REFUSAL_SECONDS, SendRefusals
@@ -24,3 +24,9 @@ def test_refused_client_id_is_retried_like_an_outage_and_is_still_an_illegal_sta
     error = standard_error(type("jakarta.jms.InvalidClientIDException", (), {"getCause": lambda _: None})(), "in use")
     assert isinstance(error, ConnectionLostError)
     assert isinstance(error, IllegalStateError)
+
+
+@pytest.mark.parametrize(("code", "is_too_large"), [("AMQ149005", True), ("AMQ149007", False)])
+def test_only_the_size_error_of_the_artemis_journal_means_too_large(code, is_too_large):
+    error = standard_error(type("jakarta.jms.JMSException", (), {"getCause": lambda _: None})(), code)
+    assert isinstance(error, MessageTooLargeError) == is_too_large

@@ -837,7 +837,7 @@ def test_coordinator_loss_ends_a_discharge_that_was_not_sent(peer: Peer, connect
 
 
 @pytest.mark.rule("IF-28")
-@pytest.mark.parametrize(("reason", "is_too_large"), [("no space", False), ("AMQ149005", True)])
+@pytest.mark.parametrize(("reason", "is_too_large"), [("no space", False), ("AMQ149005", True), ("AMQ149007", False)])
 def test_rejected_commit_rolls_back(peer: Peer, connect: Connect, reason: str, is_too_large: bool) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
