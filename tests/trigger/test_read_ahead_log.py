@@ -1,5 +1,6 @@
 """The log names read-ahead settings that have no effect, and messages that end with the embedded broker."""
 
+import time
 from logging import DEBUG, INFO, WARNING
 
 import pytest
@@ -8,6 +9,7 @@ from jmsclient import AcknowledgeMode, Worker, connect
 from jmsclient_embedded.registry import open_broker
 from tests.support.embedded.shutdown import close_broker
 from tests.support.recorded import named
+from tests.support.waiting import wait_until
 
 
 def show(price: str):
@@ -61,6 +63,17 @@ def test_embedded_broker_names_the_non_persistent_messages_that_end_with_it(tmp_
         assert session.create_consumer("prices").receive(30)
     counts = {event.fields["destination"]: event.fields["count"] for event in named(events, "messages_ended")}
     assert counts == {"queue:///prices": 149, "queue:///rates": 1}
+
+
+@pytest.mark.parametrize("delivery_delay", [0, 600])
+def test_embedded_broker_does_not_count_expired_messages_as_ended(tmp_path, events, delivery_delay):
+    with connect(f"embedded:?store={tmp_path}/shop.db") as connection:
+        producer = connection.create_session().create_producer("prices", persistent=False, delivery_delay=delivery_delay)
+        for time_to_live in (900, 0.02):
+            producer.send("1", time_to_live=time_to_live)
+        expired_at = time.time() + 0.03
+        wait_until(lambda: time.time() > expired_at)
+    assert [event.fields["count"] for event in named(events, "messages_ended")] == [1]
 
 
 def test_trigger_with_several_lanes_reports_an_ignored_setting_once(backend, events):

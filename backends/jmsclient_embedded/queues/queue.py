@@ -14,7 +14,7 @@ from jmsclient.message import Content, PlainContent, Texts
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry, UnwrappedDelivery
 from jmsclient_embedded.queues.quota import Quota
-from jmsclient_embedded.queues.ready import ReadyMessages
+from jmsclient_embedded.queues.ready import ReadyMessages, count_non_persistent
 from jmsclient_embedded.queues.schedule import DelaySchedule
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.queues.statistics import QueueStatistics, Thresholds
@@ -565,10 +565,10 @@ class MessageQueue:
         """Return the visible messages for a browser. See `ReadyMessages.snapshot`."""
         return self._ready.snapshot()
 
-    def count_non_persistent(self) -> int:
-        """Return the number of committed non-persistent messages without an owner."""
+    def count_non_persistent(self, wall: float) -> int:
+        """Return the number of committed non-persistent messages that have no owner and have not expired at `wall`."""
         waiting = (*self.units, *self._schedule, *self._paused.values())
-        return self._ready.count_non_persistent() + sum(not entry.persistent for entry in waiting)
+        return self._ready.count_non_persistent(wall) + count_non_persistent(waiting, wall)
 
     def unheld(self) -> Iterator[QueueEntry]:
         """Yield the messages without an owner.

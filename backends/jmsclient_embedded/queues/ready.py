@@ -27,6 +27,16 @@ MIN_TEXT_BATCH = 16
 ReadyItem = QueueEntry | PlainContent | Texts
 
 
+def count_non_persistent(items: Iterable[ReadyItem], wall: float) -> int:
+    """Count the non-persistent messages that have not expired at `wall`. An unwrapped message never expires."""
+    count = 0
+    for item in items:
+        has_expired = isinstance(item, QueueEntry) and item.expires_at is not None and item.expires_at <= wall
+        if not item.persistent and not has_expired:
+            count += item.remaining if isinstance(item, Texts) else 1
+    return count
+
+
 class ReadyMessages:
     """The visible messages of a queue, in delivery order."""
 
@@ -239,10 +249,10 @@ class ReadyMessages:
             else:
                 yield from new
 
-    def count_non_persistent(self) -> int:
+    def count_non_persistent(self, wall: float) -> int:
         """Count without creating entries, which would be slow on a long queue."""
         items = chain(*self._new, (entry for _, entry in chain(*self._requeued)))
-        return sum(item.remaining if isinstance(item, Texts) else 1 for item in items if not item.persistent)
+        return count_non_persistent(items, wall)
 
     def snapshot(self) -> Iterator[QueueEntry]:
         """Return an iterator over the current messages in order, which stays valid when the queue changes.
