@@ -1,10 +1,11 @@
-"""A handler that gives different messages one `uuid` is warned, and its messages stay unchanged."""
+"""A handler that gives different messages one `uuid`, or puts its message back, is warned, and its messages stay unchanged."""
 
 import logging
 
 import pytest
 
 from jmsclient import Delivery, Message, Session, Worker, aio
+from tests.support.recorded import named
 
 LINES = [Message(article, properties={"uuid": "17"}) for article in ("tea", "milk")]
 
@@ -108,3 +109,82 @@ def test_sends_of_separate_calls_are_not_compared(jms, events):
         jms.send("orders", order)
         assert jms.receive("lines").text == order
     assert warned(events) == []
+
+
+def put_back(job: Message, delivery: Delivery):
+    delivery.send("jobs", job, properties={"tries": 2})
+
+
+async def put_back_async(job: Message, delivery: Delivery):
+    put_back(job, delivery)
+
+
+def put_back_in_session(job: Message, session: Session):
+    session.create_producer("queue:///jobs").send(job)
+
+
+def put_back_batch(deliveries: list[Delivery]):
+    for delivery in deliveries:
+        put_back(delivery.message, delivery)
+
+
+@pytest.mark.parametrize(
+    ("handler", "settings"),
+    [
+        (put_back, {}),
+        (put_back, {"outbox": True}),
+        (put_back, {"transacted": True, "concurrency": 2}),
+        (put_back_async, {}),
+        (put_back_in_session, {"transacted": True}),
+        (put_back_batch, {"batch": 5}),
+    ],
+)
+def test_job_that_is_put_back_is_reported_once(jms, events, handler, settings):
+    worker = Worker(history="sqlite:history.db")
+    worker.trigger("jobs", name="t", **settings)(handler)
+    jms.run(worker)
+    for uuid in (1, "2"):
+        jms.send("jobs", "job", properties={"uuid": uuid})
+    jms.settled()
+    (warning,) = named(events, "uuid_put_back")
+    assert (warning.level, "uuid property" in warning.text, "retry=" in warning.text) == (logging.WARNING, True, True)
+
+
+@pytest.mark.parametrize(
+    ("settings", "queue", "uuid"),
+    [
+        ({}, "jobs", "17/2"),
+        ({}, "audit", "17"),
+        ({}, "queue://OTHER/jobs", "17"),
+        ({"history": None}, "jobs", "17"),
+        ({"selector": "uuid = '17'"}, "jobs", "17"),
+        ({"id_from": lambda message: message.text}, "jobs", "17"),
+    ],
+)
+def test_send_that_may_run_is_not_reported_as_put_back(jms, events, settings, queue, uuid):
+    worker = Worker(history="sqlite:history.db")
+
+    @worker.trigger("jobs", **settings)
+    def run(job: str, delivery: Delivery):
+        if job == "17":
+            delivery.send(queue, "second", properties={"uuid": uuid})
+
+    jms.run(worker)
+    jms.send("jobs", "17", properties={"uuid": "17"})
+    jms.settled()
+    assert named(events, "uuid_put_back") == []
+
+
+def test_rolled_back_send_is_not_reported_as_put_back(jms, events):
+    worker = Worker(history="sqlite:history.db")
+
+    @worker.trigger("jobs", transacted=True)
+    def run(job: Message, session: Session):
+        if job.delivery_count == 1:
+            put_back_in_session(job, session)
+            session.rollback()
+
+    jms.run(worker)
+    jms.send("jobs", "job", properties={"uuid": "17"})
+    jms.settled()
+    assert named(events, "uuid_put_back") == []
