@@ -132,14 +132,18 @@ class SessionScheduler(Generic[S]):
             max_in_use: The number of sessions in use at which no further session starts to poll.
             can_grow: Whether another session may be opened.
         """
-        draft: _PlanDraft[S] = _PlanDraft(Plan(), demand, now, group_size, max_in_use, self._ties.keeps_consumers)
+        draft: _PlanDraft[S] = _PlanDraft(
+            Plan(), demand=demand, now=now, group_size=group_size, max_in_use=max_in_use, keeps_consumers=self._ties.keeps_consumers
+        )
         records = self._ledger.records
         if group_size > 1 and self._has_rolled_back_group(now):
             draft.group_size = 1  # another rollback would raise the delivery counts of the innocent members again
         if self._keeps_order and any(record.has_releases for record in records):
             draft.demand = 0  # a later message would overtake those that are returning to the broker
         if draft.keeps_consumers:
-            self._prepare_kept_consumers(draft, can_grow=can_grow)
+            is_opening_consumers = self._prepare_kept_consumers(draft, can_grow=can_grow)
+            if is_opening_consumers:
+                draft.demand = 0  # the first consumers would get all the groups
         if max_in_use < math.inf or now >= self._reused_until:
             self._reused = 0
 
@@ -217,30 +221,29 @@ class SessionScheduler(Generic[S]):
 
     # -- planning while `ConsumerTies` keeps the consumers ----------------------------------------------------------
 
-    def _prepare_kept_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> None:
-        """Close the surplus consumers, or open the missing ones."""
+    def _prepare_kept_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> bool:
+        """Close the surplus consumers, or open the missing ones. Return whether some are still being opened."""
         if self._keeps_order:
             owner = owner_of(self._ledger)
             for record in self._ledger.records:
                 if record is not owner and record.session.consumer is not None:
                     record.must_close = True
         elif draft.demand and self._ties.is_spreading(draft.now):
-            self._spread_consumers(draft, can_grow=can_grow)
+            return self._spread_consumers(draft, can_grow=can_grow)
+        return False
 
-    def _spread_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> None:
-        """Open the missing sessions, and then their consumers. No poll starts meanwhile, so that each consumer gets groups."""
+    def _spread_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> bool:
+        """Open the missing sessions, and then their consumers. Return whether any is missing."""
         if can_grow and len(self._ledger.records) < min(draft.max_in_use, self._ties.limit(draft.now)):
             self._open_session(draft)
-            draft.demand = 0
-            return
+            return True
         unused = [record for record in self._ledger.free if record.session.consumer is None]
         missing = max(0, int(self._ties.minimum(draft.now)) - self._consumers)
-        if unused and missing:
-            draft.demand = 0
         for record in unused[:missing]:
             if not record.is_busy:
                 record.is_busy = True
                 draft.plan.consumers_to_open.append(record)
+        return bool(unused and missing)
 
     def _poll_kept_consumers(self, draft: _PlanDraft[S], due: list[SessionRecord[S]]) -> bool:
         """Finish the sessions that are due, poll every free consumer, and add consumers. Return whether a session is missing."""
