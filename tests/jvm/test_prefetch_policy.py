@@ -69,10 +69,24 @@ def test_prefetch_shrinks_with_the_pace():
     assert traffic.flow(150, 100) == 96
 
 
-def test_empty_prefetch_waits_for_the_next_burst_and_then_ends():
+def after_light_traffic():
     traffic = Traffic()
     traffic.flow(100, 2000)
-    assert (traffic.flow(20, 2, limit=500), traffic.flow(20, 2, limit=500)) == (1000, 0)
+    assert traffic.flow(60, 1, limit=500) == 1000
+    return traffic
+
+
+@pytest.mark.parametrize(("seconds", "is_on"), [(14, True), (16, False)])
+def test_prefetch_outlasts_light_traffic_but_not_silence(seconds, is_on):
+    traffic = after_light_traffic()
+    traffic.policy.received([], 500, traffic.now + seconds)
+    traffic.policy.update(traffic.buffer, traffic.now + seconds)
+    assert bool(traffic.policy.size) == is_on
+
+
+@pytest.mark.parametrize(("pace", "held"), [(2000, 1000), (10, 0)])
+def test_burst_after_light_traffic_ends_the_prefetch_only_if_the_handlers_are_slow(pace, held):
+    assert after_light_traffic().flow(pace + 1, pace) == held
 
 
 def test_time_without_messages_does_not_lower_the_pace():
