@@ -14,14 +14,20 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
 class RefusingArtemis(ArtemisCore):
-    """Artemis, on which a send to a `readonly.` queue is forbidden, and a send to a full queue fails."""
+    """Artemis, on which a send to a `readonly.` queue is forbidden, and a send to a full queue fails.
+
+    An `unbounded.` queue has no default limit on a consumer's prefetch.
+    """
 
     def prepare(self):
         super().prepare()
         rights = "".join(f'<permission type="{right}" roles="amq"/>' for right in ("createAddress", "createDurableQueue"))
         setting = f'<security-settings><security-setting match="readonly.#">{rights}</security-setting>'
         file = self.folder / "etc" / "broker.xml"
-        file.write_text(file.read_text().replace("<security-settings>", setting).replace("BLOCK", "FAIL"))
+        window = "<default-consumer-window-size>-1</default-consumer-window-size>"
+        unbounded = f'<address-settings><address-setting match="unbounded.#">{window}</address-setting>'
+        text = file.read_text().replace("<address-settings>", unbounded)
+        file.write_text(text.replace("<security-settings>", setting).replace("BLOCK", "FAIL"))
 
 
 def run_cases(name, url, folder, **variables):

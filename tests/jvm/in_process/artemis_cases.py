@@ -3,12 +3,15 @@
 import os
 import time
 import uuid
+from urllib.parse import unquote, urlsplit
 
+import jpype
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, ResourceAllocationError, Worker, WorkerOptions, connect
 from jmsclient.trigger.execution import send_queue
 from jmsclient_jvm.profiles.activemq import ArtemisProfile
+from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from tests.acceptance import network
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -42,6 +45,20 @@ def test_other_client_id_than_that_of_the_factory_is_explained(name):
 def test_reconnection_by_the_client_gets_a_warning(caplog):
     connect(f"{URL}&set.reconnectAttempts=3").close()
     assert "artemis://one,two" in caplog.text
+
+
+def test_full_prefetch_stays_bounded_although_the_address_sets_a_window(name):
+    server, queue = urlsplit(URL), f"unbounded.{name}"
+    with connect(URL) as sender:
+        sender.create_session().create_producer(queue).send_many([bytes(50_000)] * 60)
+        factory = jpype.JClass(ArtemisProfile._factory_class)(f"tcp://{server.hostname}:{server.port}")
+        ArtemisProfile().enable_prefetch(factory, FULL_PREFETCH)
+        with factory, factory.createConnection(server.username, unquote(server.password)) as connection:
+            connection.start()
+            session = connection.createSession(True, 0)
+            assert session.createConsumer(session.createQueue(queue)).receive(int(1000 * TIMEOUT)) is not None
+            other = sender.create_session().create_consumer(queue)
+            assert all(other.receive(TIMEOUT) is not None for _ in range(30))
 
 
 def test_destination_option_reaches_the_broker(name):

@@ -21,6 +21,8 @@ from jmsclient import (
 )
 from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient.transport.reconnect.standby import StandbyTransport
+from jmsclient_jvm.profiles.activemq import OpenWireProfile
+from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from jmsclient_jvm.session_supply import SessionSupply
 from jmsclient_jvm.slot import Slot
 from tests.support.waiting import TIMEOUT, wait_until
@@ -41,6 +43,10 @@ def broker():
     broker.setUseJmx(False)
     broker.setAdvisorySupport(False)  # with advisories, the broker sometimes accepts a send to a full queue
     broker.getSystemUsage().setSendFailIfNoSpace(True)
+    rationed, policies = activemq("broker.region.policy.PolicyEntry")(), activemq("broker.region.policy.PolicyMap")()
+    rationed.setQueuePrefetch(1)
+    policies.put(activemq("command.ActiveMQQueue")("rationed.>"), rationed)
+    broker.setDestinationPolicy(policies)
     broker.addConnector("tcp://127.0.0.1:0")
     broker.addConnector("amqp://127.0.0.1:0?transport.transformer=jms")
     broker.start()
@@ -65,6 +71,20 @@ def name():
 
 def queue_on(broker, name):
     return broker.getDestination(activemq("command.ActiveMQQueue")(name))
+
+
+@pytest.mark.parametrize("size", [16, FULL_PREFETCH.messages])
+def test_ordered_close_fetches_the_backlog_although_the_policy_sets_a_prefetch(url, address, name, size):
+    profile, factory = OpenWireProfile(), activemq("ActiveMQConnectionFactory")(f"tcp://{address}")
+    profile.enable_prefetch(factory, FULL_PREFETCH._replace(messages=size))
+    with connect(url) as sender:
+        sender.create_session().create_producer(f"rationed.{name}", persistent=False).send_many(["450"] * 50)
+    with factory.createConnection() as connection:
+        connection.start()
+        session = connection.createSession(True, 0)
+        consumer = session.createConsumer(queue := session.createQueue(f"rationed.{name}"))
+        profile.prepare_ordered_close(session, consumer, queue, FULL_PREFETCH.messages)
+        wait_until(lambda: consumer.getMessageSize() == 50)
 
 
 @pytest.mark.parametrize("kind", ["queue", "topic"])
