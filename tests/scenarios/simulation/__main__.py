@@ -50,7 +50,9 @@ def run_schedule(arguments: argparse.Namespace, seed: int) -> list[str]:
     if arguments.outbox:
         fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
     pair = RARE_PAIRS[seed % len(RARE_PAIRS)] if arguments.pairs else ()
+    gc.disable()  # A finalizer can change the order of threads, and the moment of a collection depends on earlier schedules.
     schedule = Schedule(seed, fixed, [*arguments.features, *pair])
+    gc.enable()
     if arguments.trace:
         print(*schedule.trace, sep="\n")
     return [f"seed {seed}: {violation}" for violation in schedule.violations]
