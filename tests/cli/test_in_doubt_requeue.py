@@ -7,7 +7,7 @@ import pytest
 from jmsclient import IllegalStateError, Message, Queue, ResourceAllocationError, Status, Worker, connect
 from jmsclient.cli.requeue import requeue
 from jmsclient.history import Join, open_history
-from jmsclient.history.commands import Complete, Outgoing
+from jmsclient.history.commands import Claim, Complete, Outgoing, split_frames
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from jmsclient.message.wire import WireDetails
@@ -150,3 +150,43 @@ def test_message_that_was_decided_after_its_selection_is_not_requeued(store):
     store.decide(ORDERS, "tea", Status.NEW, "bob")
     with connect(URL) as connection, pytest.raises(IllegalStateError, match="it has just changed"):
         requeue(store, connection, Mock(), None, parked, "ada")
+
+
+def interfere_after_lookup(store, monkeypatch, command):
+    """Let a worker's command reach the history between the lookup and the claim of `requeue`."""
+    lookup_many = store.lookup_many
+
+    def look_up_and_interfere(*arguments):
+        entries = lookup_many(*arguments)
+        assert store.exchange([command])[0].done
+        monkeypatch.setattr(store, "lookup_many", lookup_many)
+        return entries
+
+    monkeypatch.setattr(store, "lookup_many", look_up_and_interfere)
+
+
+def test_message_that_a_worker_claims_first_is_not_requeued(store, monkeypatch):
+    park(store, "tea")
+    store.decide(ORDERS, "tea", Status.NEW, "bob")
+    (parked,) = store.decided()
+    send = Mock()
+    interfere_after_lookup(store, monkeypatch, Claim(trigger=ORDERS, id="tea", source="uuid", token="w", decided=True, lease=600))
+    with connect(URL) as connection, pytest.raises(IllegalStateError, match="a worker holds it"):
+        requeue(store, connection, send, None, parked, "ada")
+    send.assert_not_called()
+    assert store.lookup(ORDERS, "tea", source="uuid").token == "w"
+
+
+def test_join_set_that_gains_a_member_before_the_claim_is_not_requeued(store, monkeypatch):
+    def join(place):
+        member = {"place": place, "member": "a", "envelope": encode(content("a", place))}
+        return Join(trigger="j", id="open", source="activation", token="t", needed=3, **member)
+
+    store.exchange([join(ORDERS)])
+    (parked,) = store.scan_pending()
+    send = Mock()
+    interfere_after_lookup(store, monkeypatch, join("queue:///payments"))
+    with connect(URL) as connection, pytest.raises(IllegalStateError, match="a worker has just added to its set"):
+        requeue(store, connection, send, None, parked, "ada")
+    send.assert_not_called()
+    assert [len(list(split_frames(left.envelope))) for left in store.scan_pending()] == [2]

@@ -86,5 +86,5 @@ def test_settled_reports_a_lifespan_that_was_never_entered(jms: Jms, monkeypatch
     worker.trigger("orders")(lambda: None)
     jms.isolate(worker)
     jms.send("orders", "tea")
-    with pytest.raises(AssertionError, match="enter the lifespan"):
+    with pytest.raises(AssertionError, match=r"(?s)all workers are idle.*enter the lifespan"):
         jms.settled()

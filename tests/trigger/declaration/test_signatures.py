@@ -142,6 +142,7 @@ class Generating:
         (with_database, "name 'Context' is not defined"),
         (injected, "handler injected"),
         (Generating(), "is a generator"),
+        (max, "handler max: no signature found.*; wrap it in a function with annotations"),
     ],
 )
 def test_signature_that_cannot_work_is_refused_at_declaration(handler, text):

@@ -119,6 +119,49 @@ def test_run_policy_acknowledges_message_and_records_it_later(
     assert [event.name for event in events].count("completed_not_recorded") == 1
 
 
+@pytest.fixture
+def fail_with_history(backend, history, switchable, monkeypatch):
+    """Return a function that creates a worker whose handler and history fail together. A history write is overdue at once."""
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.005)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.0)
+
+    def create_worker(source, **settings):
+        flaky_history = switchable(history)
+        worker = Worker(backend.url, history=flaky_history)
+
+        @worker.trigger(source, name="t", history_unavailable="run", error_destination="queue:///errors", **settings)
+        def book(body: str) -> None:
+            flaky_history.failing_command = Command
+            raise ValueError("no")
+
+        return worker, flaky_history
+
+    return create_worker
+
+
+@pytest.mark.rule("TR-50")
+def test_failed_message_is_released_if_its_history_write_is_overdue(backend, events, fail_with_history):
+    worker, flaky_history = fail_with_history(Q)
+    with worker:
+        backend.deliver(Q, message("m1", "1"))
+        wait_until(lambda: backend.settlements)
+        flaky_history.failing_command = None
+    assert verbs(backend)[0] is Verb.RETRY
+    assert "it is released to the broker" in next(event.text for event in events if event.name == "completed_not_recorded")
+
+
+@pytest.mark.rule("TR-50", "RA-16")
+def test_failed_read_ahead_message_keeps_waiting_for_an_overdue_history_write(backend, events, fail_with_history):
+    worker, flaky_history = fail_with_history(f"{Q}?readAheadAllowed=YES", non_persistent="read_ahead")
+    with worker:
+        backend.deliver(Q, "m1", persistent=False)
+        wait_until(lambda: worker.triggers["t"].counters["store_errors"] > 2)
+        flaky_history.failing_command = None
+        wait_until(lambda: worker.triggers["t"].counters["dead_lettered"])
+    assert [letter.body() for letter in backend.waiting("queue:///errors")] == ["m1"]
+    assert not {"completed_not_recorded", "taken_message_gone"} & {event.name for event in events}
+
+
 @pytest.mark.rule("TR-50")
 def test_committed_message_is_recorded_when_history_recovers(
     history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
