@@ -113,7 +113,7 @@ class RedisParkedIndex:
             if len(members) < size:
                 break
             start = members[-1][:2]
-            examined = examined + size
+            examined += size
         return listed[:limit]
 
     def _members(self, index: bytes, part: str, start: Start, size: int) -> tuple[int, list[Member], int]:
