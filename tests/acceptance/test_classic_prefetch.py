@@ -30,5 +30,5 @@ def url(request, tmp_path_factory):
 )
 def test_ending_a_prefetch_keeps_the_order(url, tmp_path, occasion):
     with Runner(Target(url=url, queues=("q.source", "q.output", "q.failed")), tmp_path) as runner:
-        outcome, detail, log = runner.run(f"read_ahead_keeps_the_order_{occasion}")
-    assert (outcome != FAILED, detail) == (True, ""), log
+        result = runner.run(f"read_ahead_keeps_the_order_{occasion}")
+    assert (result.outcome != FAILED, result.detail) == (True, ""), result.log
