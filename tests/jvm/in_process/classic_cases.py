@@ -1,9 +1,11 @@
 """Refused sends and a Java program's settings, on an ActiveMQ Classic that runs in this process from the jars in BROKER_JARS."""
 
+import gc
 import os
 import select
 import socket
 import uuid
+import weakref
 
 import jpype
 import pytest
@@ -21,10 +23,12 @@ from jmsclient import (
 )
 from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient.transport.reconnect.standby import StandbyTransport
+from jmsclient_jvm.context import AUTO, JvmContext
 from jmsclient_jvm.profiles.activemq import OpenWireProfile
 from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from jmsclient_jvm.session_supply import SessionSupply
-from jmsclient_jvm.slot import Slot
+from jmsclient_jvm.slot import PrefetchingSlot, Slot
+from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
 JARS = os.environ["BROKER_JARS"]
@@ -290,6 +294,58 @@ def test_transaction_rolls_back_at_once_if_another_process_takes_its_subscriptio
         connection.send(f"topic:///{name}", "450")
         wait_until(lambda: "was rolled back" in caplog.text)
     assert "another process has taken over" in caplog.text
+
+
+@pytest.fixture
+def contexts(monkeypatch):
+    """Return a list that collects a weak reference to the context of each new connection."""
+    references, connect_context = [], JvmContext.connect
+    monkeypatch.setattr(JvmContext, "connect", lambda self: (references.append(weakref.ref(self)), connect_context(self)))
+    return references
+
+
+@pytest.mark.parametrize("is_reported_late", [False, True])
+def test_refused_second_connection_keeps_the_first(url, contexts, monkeypatch, is_reported_late):
+    refusal, listeners, create_session = jpype.JClass("jakarta.jms.JMSException")("refused"), [], JvmContext.create_session
+
+    def refuse(context, mode, connection):
+        listeners.append(context.api.ExceptionListener @ connection.getExceptionListener())
+        if is_reported_late:
+            raise refusal
+        listeners[0].onException(refusal)
+        return create_session(context, mode, connection)
+
+    with connect(url):
+        context = contexts[0]()
+        monkeypatch.setattr(JvmContext, "create_session", refuse)
+        with pytest.raises(jpype.JException, match="refused"):
+            PrefetchingSlot(context, AUTO, FULL_PREFETCH)
+        monkeypatch.undo()
+        listeners[0].onException(refusal)
+        assert (context.is_alive(), context.dependents) == (True, set())
+
+
+def test_loss_of_an_admitted_second_connection_is_noticed(broker, url, contexts):
+    with connect(url):
+        context = contexts[0]()
+        PrefetchingSlot(context, AUTO, FULL_PREFETCH)
+        broker.getTransportConnectors()[0].getConnections()[-1].stop()
+        wait_until(lambda: context.failure)
+
+
+def test_lost_connection_is_freed(url, contexts):
+    with Proxy(url) as proxy, connect(proxy.url):
+        PrefetchingSlot(contexts[0](), AUTO, FULL_PREFETCH)
+        listener = contexts[0]().connection.getExceptionListener()  # a failed connection often keeps it, but not always
+        proxy.cut()
+        wait_until(lambda: len(contexts) > 1)
+
+    def is_freed():
+        gc.collect()
+        return contexts[0]() is None
+
+    wait_until(is_freed)
+    del listener
 
 
 def test_timeout_is_not_reported_as_a_session_limit(url, name, caplog, monkeypatch):
