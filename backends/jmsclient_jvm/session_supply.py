@@ -215,9 +215,13 @@ class SessionSupply:
         """Take an unknown error for a limit, unless the broker has not answered at all."""
         return self._context.translate(error, ConnectionLostError if _TIMEOUT.search(describe(error)) else ResourceAllocationError)
 
+    def _concerns_only_new_session(self, error: Any) -> bool:
+        """Return whether the open sessions work despite a network error. On IBM MQ, a new session may need its own socket."""
+        return self._reserve is not None and not _TIMEOUT.search(describe(error)) and self.is_limit(error)
+
     def _on_refusal(self, error: Any, is_needed: bool) -> None:
         reason = self._translate_refusal(error)
-        if isinstance(reason, ConnectionLostError):
+        if isinstance(reason, ConnectionLostError) and not self._concerns_only_new_session(error):
             raise reason from None
         self.has_met_limit = True
         self._retry_at, self._has_capacity = time.monotonic() + RETRY_INTERVAL, False
