@@ -3,6 +3,7 @@
 import threading
 import time
 
+import jpype
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Worker, events
@@ -10,7 +11,9 @@ from jmsclient.jms.sending import shared_sessions
 from jmsclient.trigger import lane_pool
 from jmsclient.trigger.execution import threads
 from jmsclient_jvm import executor, session_supply
+from jmsclient_jvm.profiles.ibm_mq_reasons import REASONS, reason_error, reason_summary
 from jmsclient_jvm.receivers import slot_pool
+from jmsclient_jvm.receivers.base import may_have_taken_message
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
@@ -66,6 +69,64 @@ def test_broken_queue_suspends_only_its_trigger_until_repaired(manager, event_na
         wait_until(lambda: len(seen) == 2 and "receive_resumed" in event_names)
     assert seen == [("meanwhile", 1), ("afterwards", 1)]
     assert (manager.connects.get(), event_names.count("receive_failed")) == (connects, 1)
+
+
+@pytest.mark.parametrize(
+    ("flag", "options"),
+    [
+        ("YES", {}),
+        ("YES", {"concurrency": 4}),
+        ("YES", {"batch": 50}),
+        ("NO", {"concurrency": 4}),
+        ("NO", {"batch": 50}),
+        ("NO", {"batch": 50, "transacted": True}),
+    ],
+    ids=str,
+)
+def test_oversized_message_does_not_roll_back_earlier_ones(manager, event_names, flag, options):
+    worker, seen = Worker(URL), []
+
+    def show(price: str):
+        seen.append(int(price))
+
+    def show_all(prices: list[str]):
+        seen.extend(map(int, prices))
+
+    worker.trigger(f"BROKEN?readAheadAllowed={flag}", **options)(show_all if "batch" in options else show)
+    for number in range(71):
+        put("BROKEN", str(number), Persistence=0)
+    put_oversized(manager)
+    with worker:
+        wait_until(lambda: len(seen) + manager.depth("DLQ") >= 71 and "receive_failed" in event_names)
+    assert (sorted(seen), manager.depth("BROKEN"), manager.depth("DLQ")) == (list(range(71)), 1, 0)
+
+
+@pytest.mark.parametrize(
+    ("reason", "code", "may_have_taken"),
+    [(2010, "JMSWMQ2002", False), (2010, "JMSWMQ1079", True), (2010, "JMSWMQ2007", True), (2030, "JMSWMQ2002", True)],
+)
+def test_size_error_forces_a_rollback_unless_the_get_was_refused(manager, reason, code, may_have_taken):
+    exception = jpype.JClass("javax.jms.JMSException")(f"{code}: failed")
+    exception.setLinkedException(jpype.JClass("com.ibm.mq.MQException")(2, reason, "test"))
+    assert may_have_taken_message(reason_error(exception, reason_summary(exception))) is may_have_taken
+
+
+def test_refused_socket_of_an_extra_session_keeps_the_connection(manager, event_names, monkeypatch):
+    monkeypatch.setitem(REASONS, 2537, REASONS[2538])  # the double's limit now looks like an unreachable listener
+    worker, seen = Worker(URL), []
+    manager.maxSessions.set(manager.openSessions.get() + 6)
+    connects = manager.connects.get() + 1
+
+    @worker.trigger("ORDERS", concurrency=16)
+    def book(order: str):
+        wait_until(lambda: "session_limit" in event_names or manager.connects.get() > connects)
+        seen.append(order)
+
+    for number in range(20):
+        put("ORDERS", str(number))
+    with worker:
+        wait_until(lambda: len(seen) + manager.depth("DLQ") >= 20)
+    assert (len(seen), manager.connects.get()) == (20, connects)
 
 
 def test_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, session, event_names):
