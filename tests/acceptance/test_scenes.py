@@ -22,7 +22,7 @@ def runner(provider, tmp_path_factory):
 
 @pytest.mark.parametrize("scene", list(all_scenes()))
 def test_scene_passes_or_is_a_listed_exception(provider, runner, scene):
-    outcome, detail, log = runner.run(scene)
+    outcome, detail, log, _ = runner.run(scene)
     print(log)
     assert outcome != FAILED, detail
     assert not detail or provider in EXCEPTIONS.get(detail, ()), f"{outcome}, and not in EXCEPTIONS: {detail}"
