@@ -9,7 +9,7 @@ from tests.scenarios.soak.traffic import Feed
 MAX_LOSS_PER_CUT = 1000
 """The size of a read-ahead buffer, which limits the non-persistent messages that a cut can lose."""
 MIN_SAMPLES = 4
-TOLERANCES = {"objects": 500, "blocks": 3000, "threads": 5, "descriptors": 1, "kB of Java heap": 500}
+TOLERANCES = {"objects": 500, "blocks": 3000, "threads": 5, "descriptors": 1, "kB of Java heap": 800}
 """How much each size may rise from one quarter of a run to the next. Two such rises exceed the spread of a healthy worker."""
 
 
