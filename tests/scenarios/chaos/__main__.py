@@ -12,7 +12,7 @@ from tests.scenarios.chaos.scenes import CLUSTERS, SCENES, run_scene, running
 from tests.support.redis_forms import FORMS
 
 RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | dict.fromkeys(("postgresql", "core", "openwire"), 10.0)
-HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Out of order | Paused | Resumed after |"
+HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Out of order | Reassigned | Paused | Resumed after |"
 
 
 def main() -> int:
@@ -25,7 +25,7 @@ def main() -> int:
     logging.disable()  # the sender's connection errors are expected
     root = Path(tempfile.mkdtemp(prefix="jmsclient-chaos-"))
     print(
-        f"Logs: {root}\n\n{HEADER}\n{'|---' * 9}|",
+        f"Logs: {root}\n\n{HEADER}\n{'|---' * 10}|",
         flush=True,
     )
     failed = []
@@ -38,12 +38,14 @@ def main() -> int:
                 label = f"{kind}:{name}" if form == "full" else f"{kind}:{name}, {form}"
                 result = run_scene(scenes[name], cluster, root / kind, workers=3, warm_up=5, form=form)
                 counts = f"{result.orders:,} | {result.lost} | {result.run_twice} | {result.in_doubt} | {result.dead_lettered}"
-                counts += f" | {'-' if result.out_of_order is None else result.out_of_order}"
+                for swaps in (result.out_of_order, result.reassigned):
+                    counts += f" | {'-' if swaps is None else swaps}"
                 print(f"| {label} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
                 if not result.clean or result.resumed > RESUME_LIMITS[kind]:
                     failed.append(label)
     if failed:
-        print(f"\nFailed: {', '.join(failed)}. Expected counts of 0, and work to resume within 5 s (PostgreSQL and Java: 10 s).")
+        print(f"\nFailed: {', '.join(failed)}.")
+        print("Expected counts of 0, except for Reassigned, and work to resume within 5 s (PostgreSQL and Java: 10 s).")
     elif not arguments.keep:
         shutil.rmtree(root)
     return 1 if failed else 0

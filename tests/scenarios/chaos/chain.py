@@ -43,6 +43,8 @@ class Result:
     resumed: float
     out_of_order: int | None = None
     """None if the scene's triggers promise no order."""
+    reassigned: int | None = None
+    """The swaps that `out_of_order` leaves out, because the broker moved their group to another worker as connections broke."""
 
     @property
     def clean(self) -> bool:

@@ -8,20 +8,12 @@ import time
 from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
-from typing import NamedTuple
 
 from jmsclient.history import open_history
 from tests.scenarios.chaos.chain import TIMEOUT, Result
 from tests.scenarios.chaos.java_program import GROUPS
+from tests.scenarios.chaos.swaps import OrderRecord, find_swaps, is_reassignment
 from tests.support.brokers.launching import die_with_parent, listening
-
-
-class OrderRecord(NamedTuple):
-    """The time at which a process sent, ran or read an order."""
-
-    number: int
-    at: float
-    process: int
 
 
 class JavaChain:
@@ -69,14 +61,17 @@ class JavaChain:
         outputs = {kind: self._numbers("read", kind) for kind in self._triggers if kind != "grouped"}
         outputs["outbox"] = list(dict.fromkeys(outputs["outbox"]))  # an outbox may repeat a send
         sequences = [*runs.values(), *outputs.values()]
-        groups = [[number for number in numbers if number % GROUPS == group] for numbers in sequences for group in range(GROUPS)]
+        swaps = {(kind, swap) for kind, numbers in (*runs.items(), *outputs.items()) for swap in find_swaps(numbers)}
+        disconnects = self._records("work", "disconnected")
+        reassigned = sum(is_reassignment(swap, self._records("work", kind), disconnects) for kind, swap in swaps)
         with open_history(self._history) as history:
             in_doubt = len(history.in_doubt())
         return Result(
             orders=len(sent),
             lost=sum(len(sent - set(numbers)) for numbers in sequences),
             run_twice=sum(len(numbers) - len(set(numbers)) for numbers in sequences),
-            out_of_order=sum(later < earlier for numbers in groups for earlier, later in pairwise(numbers)),
+            out_of_order=len(swaps) - reassigned,
+            reassigned=reassigned,
             in_doubt=in_doubt,
             dead_lettered=len(self._numbers("read", "dead")),
             paused=max(later - earlier for kind in self._triggers for earlier, later in pairwise(self._times(kind))),

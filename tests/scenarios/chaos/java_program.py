@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import count
 
 import jmsclient
+from jmsclient import events
 
 GROUPS = 4
 HANDLER_SECONDS = 0.25
@@ -36,6 +37,7 @@ def work(url, history, queues, record):
 
     for queue in queues:
         declare(queue)
+    events.subscribe(lambda event: event.name in ("link_lost", "link_flapping") and record("disconnected", 0))
     signal.signal(signal.SIGTERM, lambda *_: worker.request_stop())
     with worker:
         record("ready", 0)
