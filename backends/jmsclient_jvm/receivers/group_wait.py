@@ -5,18 +5,21 @@ The change closes a consumer. The broker may then give its message groups to ano
 
 from __future__ import annotations
 
+from jmsclient.transport.contract import Arrival
 from jmsclient.transport.receiver import BufferState
 
 GROUP_TIMEOUT = 5.0
 """The longest wait in seconds."""
-PARTIAL_BATCH_TIMEOUT = 0.5
-"""The seconds without a call after which a batch trigger is taken to need further messages, to fill its batch."""
+STALL_TIMEOUT = 0.5
+"""The seconds without progress after which a wait ends, if the buffer is unlikely to become empty."""
 
 
 class GroupWait:
     """One wait for the buffered and running messages."""
 
-    def __init__(self, buffer: BufferState, now: float, *, has_batches: bool) -> None:
+    def __init__(self, buffer: BufferState, now: float, *, has_batches: bool, overdue: Arrival | None) -> None:
+        self.overdue = overdue
+        """The oldest unfinished message at the last timeout. It may be in a long call or retry."""
         self._buffer = buffer
         self._has_batches = has_batches
         self._deadline = now + GROUP_TIMEOUT
@@ -26,9 +29,13 @@ class GroupWait:
     def is_over(self, now: float) -> bool:
         """Record the application's progress, and return whether the consumer should close now."""
         buffer = self._buffer
-        if buffer.checked_out or buffer.finished != self._finished:
+        if now >= self._deadline:
+            self.overdue = next(iter(buffer.checked_out.copy().values()), None)
+            return True
+        batch_needs_messages = self._has_batches and not buffer.checked_out
+        may_stall = batch_needs_messages or id(self.overdue) in buffer.checked_out
+        if not may_stall or buffer.finished != self._finished:
             self._active_at = now
             self._finished = buffer.finished
         is_empty = not (buffer.queue or buffer.checked_out)
-        needs_messages = self._has_batches and now - self._active_at >= PARTIAL_BATCH_TIMEOUT
-        return is_empty or needs_messages or now >= self._deadline
+        return is_empty or now - self._active_at >= STALL_TIMEOUT
