@@ -9,7 +9,9 @@ from jmsclient.transport.contract import Arrival
 from jmsclient.transport.receiver import BufferState
 
 GROUP_TIMEOUT = 5.0
-"""The longest wait in seconds."""
+"""The longest wait in seconds before a prefetch ends or changes its size."""
+START_TIMEOUT = 1.0
+"""The same before a prefetch starts. It is shorter, because mixed traffic starts one after each persistent message."""
 STALL_TIMEOUT = 0.5
 """The seconds without progress after which a wait ends, if the buffer is unlikely to become empty."""
 
@@ -17,12 +19,12 @@ STALL_TIMEOUT = 0.5
 class GroupWait:
     """One wait for the buffered and running messages."""
 
-    def __init__(self, buffer: BufferState, now: float, *, has_batches: bool, overdue: Arrival | None) -> None:
+    def __init__(self, buffer: BufferState, now: float, timeout: float, *, has_batches: bool, overdue: Arrival | None) -> None:
         self.overdue = overdue
         """The oldest unfinished message at the last timeout. It may be in a long call or retry."""
         self._buffer = buffer
         self._has_batches = has_batches
-        self._deadline = now + GROUP_TIMEOUT
+        self._deadline = now + timeout
         self._active_at = now
         self._finished = buffer.finished
 
