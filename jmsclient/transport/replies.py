@@ -41,6 +41,11 @@ def is_reply_queue(destination: Destination) -> bool:
     return _MARK in destination.properties
 
 
+def vendor_properties(destination: Destination) -> list[tuple[str, str]]:
+    """Return the properties without the mark. A worker with another backend may have stored it in a shared outbox."""
+    return [pair for pair in destination.properties if pair != _MARK]
+
+
 def note_temporary(error: JmsClientError) -> None:
     """Record that the error is from a send to a temporary destination. A note keeps the class, which applications catch."""
     if not concerns_temporary(error):

@@ -4,7 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from jmsclient_jvm.profiles import generic
+from jmsclient import Queue
+from jmsclient.transport.replies import reply_destination
+from jmsclient_jvm.profiles import base, generic
 from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize
 
 
@@ -16,3 +18,11 @@ def test_prefetch_is_never_a_default_that_the_broker_would_replace(monkeypatch, 
     factory = SimpleNamespace(getConsumerWindowSize=lambda: 0, getPrefetchPolicy=lambda: policy)
     generic.GenericProfile().enable_prefetch(factory, size)
     assert values == expected
+
+
+def test_reply_that_an_amqp_worker_stored_sets_only_its_vendor_properties(monkeypatch):
+    names = []
+    monkeypatch.setattr(base, "set_property", lambda target, name, value: names.append(name))
+    stored = reply_destination(Queue("replies", properties=(("CCSID", "37"),)), SimpleNamespace(marks_replies=True))
+    generic.GenericProfile().java_destination(SimpleNamespace(createQueue=str), None, stored, takes=False)
+    assert names == ["CCSID"]
