@@ -7,15 +7,10 @@ import pytest
 
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire
+from tests.support.brokers.jms_providers import ArtemisCore, ClassicWithAmqp
 from tests.support.brokers.launching import Broker
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600), pytest.mark.rule("TR-37")]
-
-
-class ClassicWithAmqp(ClassicOpenWire):
-    def environment(self):
-        return {**super().environment(), "BROKER_SCHEME": "auto"}
 
 
 @pytest.mark.parametrize("kind", [ArtemisCore, ClassicWithAmqp])

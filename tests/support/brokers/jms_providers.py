@@ -121,6 +121,13 @@ class ClassicOpenWire(Classic):
         return jvm_url(self, parameters)
 
 
+class ClassicWithAmqp(ClassicOpenWire):
+    """Also serves AMQP on the OpenWire port."""
+
+    def environment(self) -> dict[str, str]:
+        return {**super().environment(), "BROKER_SCHEME": "auto"}
+
+
 class OpenMq(Broker):
     """Eclipse OpenMQ, the reference implementation of Jakarta Messaging. The URL names the connection factory class."""
 
