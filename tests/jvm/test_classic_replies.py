@@ -1,7 +1,5 @@
 """An OpenWire client reaches the temporary reply address that an AMQP worker has stored in a shared outbox."""
 
-from urllib.parse import quote
-
 import pytest
 
 import jmsclient
@@ -9,6 +7,7 @@ from jmsclient.transport.replies import reply_destination
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ClassicWithAmqp
+from tests.support.brokers.launching import Broker
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -19,7 +18,8 @@ def broker(tmp_path_factory):
 
 
 def test_stored_reply_address_leads_to_the_temporary_queue_or_topic(broker, tmp_path):
-    with jmsclient.connect(f"amqp://{broker.user}:{quote(broker.password, safe='')}@127.0.0.1:{broker.port}") as connection:
+    amqp_url = Broker.url.fget(broker)
+    with jmsclient.connect(amqp_url) as connection:
         session = connection.create_session()
         requests = session.create_consumer("requests")
         requesters, routes = [], []
