@@ -13,6 +13,11 @@ CLERK, VISITOR = "clerk", "visitor"
 """Users who may use all queues but not administer them. Only the clerk may send to the management address."""
 SENDER, INBOX = "sender", "max3.inbox"
 """A user without administration permissions, and the only queue that this user may send to."""
+APPLICATION, STRICT, STRICT_DELAY = "application", "strict.", 3
+"""A user and an address prefix with production settings, and their redelivery delay in seconds.
+
+Nothing with that prefix is created on first use. The user may only send, consume and browse there, and send to DLQ.
+"""
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -36,6 +41,8 @@ _BROKER = """\
    <security-setting match="forbidden.#"><permission type="manage" roles="amq"/></security-setting>
    <security-setting match="activemq.management">{managers}</security-setting>
    <security-setting match="{inbox}">{senders}</security-setting>
+   <security-setting match="{strict}#">{strict_permissions}</security-setting>
+   <security-setting match="DLQ">{dlq_permissions}</security-setting>
    <security-setting match="#">{permissions}</security-setting>
   </security-settings>
   <address-settings>
@@ -60,6 +67,14 @@ _BROKER = """\
    <address-setting match="q.waiting"><default-consumers-before-dispatch>2</default-consumers-before-dispatch></address-setting>
    <address-setting match="q.rebalancing"><default-group-rebalance>true</default-group-rebalance></address-setting>
    <address-setting match="absent.#">
+    <auto-create-queues>false</auto-create-queues><auto-create-addresses>false</auto-create-addresses>
+   </address-setting>
+   <address-setting match="{strict}#">
+    <redelivery-delay>{strict_delay_ms}</redelivery-delay><max-delivery-attempts>3</max-delivery-attempts>
+    <auto-create-queues>false</auto-create-queues><auto-create-addresses>false</auto-create-addresses>
+   </address-setting>
+   <!-- The Java client looks for a missing destination under its old prefixes, jms.queue and jms.topic. -->
+   <address-setting match="jms.*.{strict}#">
     <auto-create-queues>false</auto-create-queues><auto-create-addresses>false</auto-create-addresses>
    </address-setting>
   </address-settings>
@@ -125,7 +140,6 @@ class Artemis(Broker):
             f'<permission type="{name}" roles="amq{f",{CLERK}" if name == "send" else ""}"/>' for name in _PERMISSIONS
         )
         permissions = "".join(f'<permission type="{name}" roles="amq,{CLERK},{VISITOR}"/>' for name in _PERMISSIONS)
-        senders = permissions.replace('"send" roles="', f'"send" roles="{SENDER},')
         settings = _BROKER.format(
             port=self.port,
             tls_port=self.tls_port,
@@ -133,7 +147,11 @@ class Artemis(Broker):
             permissions=permissions,
             managers=managers,
             inbox=INBOX,
-            senders=senders,
+            senders=_granted(permissions, SENDER, "send"),
+            strict=STRICT,
+            strict_delay_ms=STRICT_DELAY * 1000,
+            strict_permissions=_granted(permissions, APPLICATION, "send", "consume", "browse"),
+            dlq_permissions=_granted(permissions, APPLICATION, "send"),
         )
         self._write(etc / "broker.xml", settings)
         self._write(etc / "cert-users.properties", f"{self.user} = CN={self.user}\n")
@@ -141,7 +159,7 @@ class Artemis(Broker):
         self._write(etc / "management.xml", _MANAGEMENT)
         self._write(etc / "login.config", _LOGIN)
         self._write(etc / "log4j2.properties", _LOGGING)
-        users = (self.user, CLERK, VISITOR, SENDER)
+        users = (self.user, CLERK, VISITOR, SENDER, APPLICATION)
         self._write(etc / "artemis-users.properties", "".join(f"{name} = {_escaped(self.password)}\n" for name in users))
         self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n" + "".join(f"{name} = {name}\n" for name in users[1:]))
 
@@ -161,6 +179,13 @@ class Artemis(Broker):
 
     def ready(self) -> bool:
         return self.logged("AMQ221007") and listening(self.port)
+
+
+def _granted(permissions: str, role: str, *rights: str) -> str:
+    """Add a role to some of the permission elements."""
+    for right in rights:
+        permissions = permissions.replace(f'"{right}" roles="', f'"{right}" roles="{role},')
+    return permissions
 
 
 def _escaped(text: str) -> str:
