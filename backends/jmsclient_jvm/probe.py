@@ -12,7 +12,7 @@ from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConfigurationError, JmsClientError, RequestTimeoutError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival, Endpoint, Outcome, ReceiverSpec, SubscriptionKind, Transport
-from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest
+from jmsclient.transport.probe import MAX_REDELIVERY_DELAY, Finding, NoRedeliveryError, ProbeReport, ProbeRequest, is_refused_right
 from jmsclient_jvm.codec.destinations import to_java
 from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.slot import ConsumerSlot
@@ -46,13 +46,15 @@ class _Inbox:
 class _Experiment:
     """The messages and the session of one check."""
 
-    def __init__(self, transport: JvmTransport, queue: Destination) -> None:
+    def __init__(self, transport: JvmTransport, queue: Destination, redelivery_time: float = 0.0) -> None:
         self.transport: Transport = transport
         self.context = transport.context
         self.clock = transport.context.clock
         self.token = secrets.token_hex(8)
         self.selector = f"{MARKER_PROPERTY} = '{self.token}'"
+        self.redelivery_wait = 2 * redelivery_time  # a provider may vary its delay at random
         self._queue = queue
+        self._expected_depth = 0
         self.session = transport.open_session(transacted=False, deadline=self.deadline)
 
     @property
@@ -72,6 +74,7 @@ class _Experiment:
         }
         contents = [PlainContent(body=body, **headers) for body in bodies]
         self.session.open_sender(self._queue, self.deadline).send(contents, room_deadline=self.deadline, confirm_timeout=0)
+        self._expected_depth += len(bodies)
 
     def receive(self, count: int, timeout: float = RECEIVE_TIMEOUT, kind: SubscriptionKind = "queue") -> list[Arrival]:
         inbox = _Inbox()
@@ -88,9 +91,10 @@ class _Experiment:
         return arrivals
 
     def receive_one(self) -> Arrival:
-        for arrival in self.receive(1):
+        timeout = RECEIVE_TIMEOUT + self.redelivery_wait
+        for arrival in self.receive(1, timeout):
             return arrival
-        raise RequestTimeoutError(f"no message arrived within {RECEIVE_TIMEOUT:g} s")
+        raise RequestTimeoutError(f"no message arrived within {timeout:.0f} s")
 
     @contextmanager
     def busy_consumer(self) -> Iterator[None]:
@@ -113,14 +117,37 @@ class _Experiment:
         for arrival in arrivals:
             arrival.receiver.settle((arrival,), outcome)
         self.session.flush(self.deadline)
+        if outcome is ACCEPT:
+            self._expected_depth -= len(arrivals)
 
     def consume_rest(self) -> list[str]:
         self.restart()
         bodies: list[str] = []
-        while arrivals := self.receive(1, QUIET_TIME):
+        while arrivals := self.receive(1, QUIET_TIME + (self.redelivery_wait if self._expected_depth else 0)):
             self.settle(arrivals, ACCEPT)
             bodies.append(str(arrivals[0].content.body()))
+        self._expected_depth = 0
         return sorted(bodies)
+
+
+def _time_redelivery(transport: JvmTransport, queue: Destination) -> float:
+    """Return the seconds that a redelivery takes, which include the queue's redelivery delay. Raises NoRedeliveryError."""
+    experiment = _Experiment(transport, queue)
+    try:
+        experiment.send("a")
+        first = experiment.receive_one()
+        start = experiment.clock.monotonic()
+        experiment.settle([first], RETRY)
+        experiment.restart()
+        arrivals = experiment.receive(1, MAX_REDELIVERY_DELAY)
+        experiment.settle(arrivals, ACCEPT)
+    except JmsClientError:  # the checks meet the same error, and report it
+        return 0.0
+    finally:
+        experiment.session.close(experiment.deadline)
+    if not arrivals:
+        raise NoRedeliveryError(queue.address)
+    return experiment.clock.monotonic() - start
 
 
 def _round_trip(experiment: _Experiment) -> Result:
@@ -152,7 +179,9 @@ def _delivery_count(experiment: _Experiment) -> Result:
     experiment.send("a")
     first = experiment.receive_one()
     experiment.settle([first], RETRY)
-    counts = first.delivery_count, experiment.receive_one().delivery_count
+    second = experiment.receive_one()
+    counts = first.delivery_count, second.delivery_count
+    experiment.settle([second], ACCEPT)  # a second redelivery may have a longer delay
     return counts == (1, 2), f"count {counts[0]}, then {counts[1]}"
 
 
@@ -199,13 +228,15 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
     leftovers = []
     try:
         queue = _choose_queue(transport, request.queue, endpoint.clock.deadline(REQUEST_TIMEOUT))
+        redelivery_time = _time_redelivery(transport, queue)
         for name, question, check in _CHECKS:
             request.on_progress(question)
-            experiment = _Experiment(transport, queue)
+            experiment = _Experiment(transport, queue, redelivery_time)
+            measured: bool | None
             try:
                 measured, observation = check(experiment)
             except JmsClientError as error:
-                measured = False
+                measured = None if is_refused_right(error) else False
                 observation = str(error)
             try:
                 experiment.consume_rest()

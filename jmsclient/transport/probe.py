@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from jmsclient.deprecated import forward_deprecated_members
+from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Peer
 
 Value = bool | str | None
@@ -18,6 +20,25 @@ _CONSERVATIVE_VALUES: Mapping[str, Value] = {
     "no_prefetch": False,
 }
 """The most conservative value of each finding, which is safe to assume for any broker."""
+MAX_REDELIVERY_DELAY = 12.0
+"""The seconds to wait for the first redelivery. Many checks wait for one, so a longer delay would make them take too long."""
+_REFUSED_RIGHT = re.compile(r"permission|user's authority|a user needs")
+"""Matches the advice that the backends add to such a refusal, which has no error class of its own."""
+
+
+class NoRedeliveryError(ConfigurationError):
+    """A test message was not redelivered in time, so further checks would mistake its queue's settings for the broker's faults."""
+
+    def __init__(self, queue: str) -> None:
+        super().__init__(
+            f"{queue} did not redeliver a test message within {MAX_REDELIVERY_DELAY:g} s: use a queue that has a shorter "
+            "redelivery delay and allows several deliveries, and remove the test message when it returns"
+        )
+
+
+def is_refused_right(error: Exception) -> bool:
+    """Return whether an error says that the user lacks a right, and therefore says nothing about the broker's features."""
+    return _REFUSED_RIGHT.search(str(error)) is not None
 
 
 @forward_deprecated_members

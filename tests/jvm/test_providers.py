@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.jvm.deployment import PRELUDE, Deployment
+from tests.support.brokers.artemis import UNBROWSABLE
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, ElasticMq, OpenMq
 
@@ -100,6 +101,16 @@ def test_demo_accounts_for_every_message(shop):
 def test_probe_reports_expected_provider_behaviour(shop):
     report = shop.cli("probe")
     assert "count 1, then 2" in report
+    assert "differs" not in report
+
+
+@on(ArtemisCore)
+def test_probe_blames_neither_a_delay_nor_a_refused_right(server, kind, tmp_path):
+    broker = server(kind)
+    with Deployment(broker.as_application(broker.url), tmp_path) as shop:
+        report = shop.cli("probe", "--queue", broker.strict_queue(UNBROWSABLE))
+    assert "count 1, then 2" in report
+    assert "permission='BROWSE'" in report
     assert "differs" not in report
 
 

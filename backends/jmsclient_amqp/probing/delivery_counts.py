@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from jmsclient.errors import ConnectionLostError
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome
+from jmsclient.transport.probe import MAX_REDELIVERY_DELAY, NoRedeliveryError
 from jmsclient_amqp.codec.header import Header
 from jmsclient_amqp.probing.harness import SHORT_WAIT, ProbeHarness, ProbeReceiver, header_of
 from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, summarize_error
@@ -31,12 +32,24 @@ def _receive_and_settle(harness: ProbeHarness, outcome: Outcome) -> tuple[Header
     return header_of(message), refusal
 
 
+def _time_redelivery(harness: ProbeHarness, started: float) -> None:
+    """Consume a message that has failed since `started`, and record how long its redelivery took. Raises NoRedeliveryError."""
+    with harness.open_receiver() as receiver:
+        if not (arrivals := receiver.take(1, MAX_REDELIVERY_DELAY)):
+            raise NoRedeliveryError(harness.queue.address)
+        harness.redelivery_time = harness.clock.monotonic() - started
+        receiver.settle(arrivals, ACCEPT)
+
+
 def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Measure how the header changes after failed deliveries and after the release of an unseen message (IF-11, RA-14)."""
     harness.send()
-    first, refusal = _receive_and_settle(harness, RETRY)
+    started = harness.clock.monotonic()
+    _, refusal = _receive_and_settle(harness, RETRY)
+    _time_redelivery(harness, started)
+    harness.send()
     failure_outcome = RETRY if refusal is None else RELEASE
-    headers = [first, _receive_and_settle(harness, failure_outcome)[0], _receive_and_settle(harness, RELEASE)[0]]
+    headers = [_receive_and_settle(harness, outcome)[0] for outcome in (failure_outcome, failure_outcome, RELEASE)]
     with harness.open_receiver() as receiver:
         (message,) = receiver.take(1)
         headers.append(header_of(message))

@@ -7,7 +7,7 @@ from typing import Final
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.contract import ACCEPT, RELEASE
 from jmsclient_amqp.probing.harness import LONG_WAIT, SHORT_WAIT, ProbeHarness, header_of
-from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, consume_bodies, summarize_error
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, consume_bodies, refused
 
 _REFUSAL_ERRORS: Final = (ConfigurationError, ConnectionLostError, UnsupportedFeatureError)
 
@@ -20,7 +20,7 @@ def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observatio
             browsed = receiver.take(2, LONG_WAIT)
             receiver.settle(browsed, ACCEPT)  # this removes the messages if the broker treats the browser as a consumer
     except _REFUSAL_ERRORS as error:
-        return {"browse": Observation(False, f"refused: {summarize_error(error)}")}
+        return {"browse": refused(error)}
     with harness.open_receiver() as receiver:
         remaining = receiver.take(2, LONG_WAIT)
         receiver.settle(remaining, ACCEPT)
@@ -36,7 +36,7 @@ def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observati
             arrivals = receiver.take(1, LONG_WAIT) + receiver.take(1, SHORT_WAIT)
             colours = [arrival.content.properties()["colour"] for arrival in arrivals]
     except _REFUSAL_ERRORS as error:
-        return {"selectors": Observation(False, f"refused: {summarize_error(error)}")}
+        return {"selectors": refused(error)}
     return {"selectors": Observation(colours == ["red"], f"selected red, received {' and '.join(map(str, colours)) or 'nothing'}")}
 
 
@@ -60,7 +60,7 @@ def probe_timing(harness: ProbeHarness, earlier: EarlierResults) -> Observations
     try:
         harness.send(timestamp=now, delivery_time=now + SHORT_WAIT * 2)
     except JmsClientError as error:
-        return observations | {"delayed_delivery": Observation(False, f"refused: {summarize_error(error)}")}
+        return observations | {"delayed_delivery": refused(error)}
     with harness.open_receiver() as receiver:
         arrivals = receiver.take(1, SHORT_WAIT * 2 + LONG_WAIT)
         elapsed = harness.clock.monotonic() - sent_at
@@ -90,6 +90,6 @@ def probe_transactions(harness: ProbeHarness, earlier: EarlierResults) -> Observ
             receiver.session.rollback(redelivery_delay=0.0, deadline=harness.deadline())
     except JmsClientError as error:
         harness.reconnect()  # some brokers refuse transactions by closing the connection
-        return {"transactions": Observation(False, f"refused: {summarize_error(error)}")}
+        return {"transactions": refused(error)}
     works = not uncommitted and [arrival.content.body() for arrival in arrivals] == committed == consume_bodies(harness, 1)
     return {"transactions": Observation(works, "rollback and commit worked" if works else "a rollback or a commit had no effect")}

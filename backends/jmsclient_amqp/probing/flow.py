@@ -68,7 +68,7 @@ def probe_release(harness: ProbeHarness, earlier: EarlierResults) -> Observation
         arrivals = first.take(1)
         first.settle(arrivals, RELEASE)
         with harness.open_receiver() as other:
-            redelivered = other.take(1, LONG_WAIT)
+            redelivered = other.take(1, LONG_WAIT + harness.redelivery_wait)
             other.settle(redelivered, ACCEPT)
     return {
         "keeps_returned": Observation(

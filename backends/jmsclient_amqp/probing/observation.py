@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from jmsclient.transport.contract import ACCEPT
-from jmsclient.transport.probe import Value
+from jmsclient.transport.probe import Value, is_refused_right
 from jmsclient_amqp.probing.harness import ProbeHarness
 
 
@@ -24,6 +24,16 @@ EarlierResults = Mapping[str, Value]
 def summarize_error(error: Exception) -> str:
     """Return the first line of an error message, truncated to 160 characters."""
     return str(error).partition("\n")[0][:160]
+
+
+def not_measured(error: Exception) -> Observation:
+    """Return the observation for a feature that the broker's settings kept the probe from trying."""
+    return Observation(None, f"not measured: {summarize_error(error)}")
+
+
+def refused(error: Exception) -> Observation:
+    """Return the observation for a refused feature, which is missing unless the user only lacks a right."""
+    return not_measured(error) if is_refused_right(error) else Observation(False, f"refused: {summarize_error(error)}")
 
 
 def consume_bodies(harness: ProbeHarness, count: int) -> list[str]:

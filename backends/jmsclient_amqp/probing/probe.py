@@ -8,7 +8,7 @@ from typing import Any, Final
 from jmsclient.destination import Queue
 from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
 from jmsclient.transport.contract import Endpoint
-from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest, Value
+from jmsclient.transport.probe import Finding, NoRedeliveryError, ProbeReport, ProbeRequest, Value
 from jmsclient_amqp.probing.harness import MARKER_PROPERTY, SHORT_WAIT, Connect, ForeignMessageError, ProbeHarness
 from jmsclient_amqp.probing.observation import Observation, Observations
 from jmsclient_amqp.probing.scenarios import SCENARIOS, Scenario
@@ -133,6 +133,8 @@ def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, 
     try:
         observations = scenario.run(harness, earlier)
         harness.purge()
+    except NoRedeliveryError:
+        raise
     except (JmsClientError, ValueError) as error:  # a ValueError means that an expected message did not arrive
         harness.reconnect()
         return dict.fromkeys(scenario.questions, Observation(None, f"not measured: {error or type(error).__name__}"))

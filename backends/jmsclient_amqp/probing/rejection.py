@@ -20,9 +20,10 @@ def probe_rejection(harness: ProbeHarness, earlier: EarlierResults) -> Observati
     (sent,) = harness.send()
     for rejections in range(_MAX_REJECTIONS):
         with harness.open_receiver() as receiver:
-            arrivals = receiver.take(1, LONG_WAIT)
+            arrivals = receiver.take(1, LONG_WAIT + rejections * harness.redelivery_wait)
             receiver.settle(arrivals, REJECT)
         if not arrivals:
+            harness.expected_depth = 0
             return {"reject": _locate_rejected(harness, earlier, sent, rejections)}
     return {"reject": Observation("requeue", f"still redelivered after {_MAX_REJECTIONS} rejections")}
 

@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from jmsclient.destination import Topic
-from jmsclient.errors import JmsClientError, SendError
+from jmsclient.errors import InvalidDestinationError, JmsClientError, SendError
 from jmsclient.transport.contract import ACCEPT, Transport
 from jmsclient_amqp.probing.harness import LONG_WAIT, SHORT_WAIT, ProbeHarness
-from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, summarize_error
+from jmsclient_amqp.probing.observation import EarlierResults, Observation, Observations, not_measured, refused, summarize_error
 
 TOPIC_QUESTIONS: Final = {
     "topics": "topics",
@@ -33,18 +33,19 @@ def probe_topics(harness: ProbeHarness, earlier: EarlierResults) -> Observations
     if harness.administration is not None:
         with suppress(JmsClientError):  # on some brokers, a topic is not an object that can be deleted
             harness.administration.delete_destination(topic)
-    return dict.fromkeys(TOPIC_QUESTIONS, Observation(None, "topics are not supported")) | observations
+    return dict.fromkeys(TOPIC_QUESTIONS, Observation(None, "not measured without a topic")) | observations
 
 
 def _run_on_own_connection(
     harness: ProbeHarness, scenario: Callable[[ProbeHarness, Transport, Topic], Observation], topic: Topic
 ) -> Observation:
-    """Run a scenario on a new connection with a client id. Any error from the broker means that the feature is unsupported."""
+    """Run a scenario on a new connection with a client id."""
     transport = harness.connect(client_id=f"jmsclient.probe.{harness.token}")
     try:
         return scenario(harness, transport, topic)
     except JmsClientError as error:
-        return Observation(False, f"refused: {summarize_error(error)}")
+        lacks_topic = scenario is _probe_publish and isinstance(error, InvalidDestinationError)  # none is created on first use
+        return not_measured(error) if lacks_topic else refused(error)
     finally:
         with suppress(JmsClientError):
             transport.close(harness.deadline())

@@ -13,6 +13,8 @@ import jmsclient
 from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
 from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest
 from jmsclient.transport.registry import find_backend, parse_url
+from jmsclient_amqp.probing.scenarios import SCENARIOS
+from tests.support.brokers.artemis import STRICT, UNBROWSABLE, Artemis
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 MEASURED = Path(__file__).resolve().parents[3] / "docs" / "reference" / "measured"
@@ -93,6 +95,37 @@ def test_probe_enables_features_of_unknown_broker(artemis_url: str, tmp_path: Pa
         assert message is not None
         assert message.text == "1"
         session.commit()
+
+
+def measure_only(monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
+    scenarios = [scenario for scenario in SCENARIOS if scenario.questions.keys() & names]
+    monkeypatch.setattr("jmsclient_amqp.probing.probe.SCENARIOS", scenarios)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("delay", [1.5, pytest.param(5, marks=pytest.mark.full)])
+def test_delay_and_refused_rights_are_not_missing_features(artemis: Artemis, monkeypatch: pytest.MonkeyPatch, delay: float) -> None:
+    expected = {"counts": True, "keeps_returned": False, "selectors": True, "browse": None, "transactions": True, "topics": None}
+    measure_only(monkeypatch, *expected)
+    report = probe(artemis.as_application(artemis.url), queue=artemis.strict_queue(UNBROWSABLE, redelivery_delay=delay))
+    assert {name: report.document["found"][name] for name in expected} == expected
+    assert False not in report.document["capabilities"].values()
+
+
+@pytest.mark.slow
+def test_topic_that_is_not_created_on_first_use_is_not_measured(artemis: Artemis, monkeypatch: pytest.MonkeyPatch) -> None:
+    measure_only(monkeypatch, "topics")
+    monkeypatch.setattr("jmsclient_amqp.probing.topics.Topic", lambda name: jmsclient.Topic(STRICT + name))
+    report = probe(artemis.url, queue=artemis.strict_queue())
+    assert "amqp:not-found" in report.findings[0].observation
+    assert report.document["capabilities"] == {}
+
+
+@pytest.mark.slow
+def test_long_redelivery_delay_stops_the_probe(artemis: Artemis, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("jmsclient_amqp.probing.delivery_counts.MAX_REDELIVERY_DELAY", 0.1)
+    with pytest.raises(ConfigurationError, match="shorter redelivery delay"):
+        probe(artemis.url, queue=artemis.strict_queue(redelivery_delay=600))
 
 
 def test_probe_refuses_non_empty_queue_and_keeps_its_messages(artemis_url: str) -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Sequence
 from pathlib import Path
 
+from jmsclient import connect
 from tests.support.brokers.certificates import STORE_PASSWORD, make_certificates
 from tests.support.brokers.launching import Broker, archive, free_port, listening, need, unpacked
 
@@ -18,6 +20,8 @@ APPLICATION, STRICT, STRICT_DELAY = "application", "strict.", 3
 
 Nothing with that prefix is created on first use. The user may only send, consume and browse there, and send to DLQ.
 """
+UNBROWSABLE = f"{STRICT}unbrowsable."
+"""A prefix with the same settings, under which that user may not browse."""
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -42,6 +46,7 @@ _BROKER = """\
    <security-setting match="activemq.management">{managers}</security-setting>
    <security-setting match="{inbox}">{senders}</security-setting>
    <security-setting match="{strict}#">{strict_permissions}</security-setting>
+   <security-setting match="{unbrowsable}#">{unbrowsable_permissions}</security-setting>
    <security-setting match="DLQ">{dlq_permissions}</security-setting>
    <security-setting match="#">{permissions}</security-setting>
   </security-settings>
@@ -128,6 +133,22 @@ class Artemis(Broker):
         login = self.url.removeprefix("amqp:").rpartition(":")[0]
         return f"amqps:{login}:{self.tls_port}?ca_file={self.certificates / 'ca.pem'}"
 
+    @property
+    def amqp_url(self) -> str:
+        """The administrator's URL over AMQP, even if a subclass uses another client."""
+        return super().url
+
+    def as_application(self, url: str) -> str:
+        """Return one of this broker's URLs with the user `APPLICATION`."""
+        return url.replace(f"//{self.user}:", f"//{APPLICATION}:", 1)
+
+    def strict_queue(self, prefix: str = STRICT, **settings: float) -> str:
+        """Create a queue with production settings, and return its name. `settings` are those of `create_queue`."""
+        name = f"{prefix}{secrets.token_hex(6)}"
+        with connect(self.amqp_url) as connection:
+            connection.administration.create_queue(name, **settings)
+        return name
+
     def prepare(self) -> None:
         need("java")
         self.home = unpacked(archive("org.apache.activemq", "apache-artemis", VERSION, "bin", "tar.gz"), f"artemis-{VERSION}")
@@ -151,6 +172,8 @@ class Artemis(Broker):
             strict=STRICT,
             strict_delay_ms=STRICT_DELAY * 1000,
             strict_permissions=_granted(permissions, APPLICATION, "send", "consume", "browse"),
+            unbrowsable=UNBROWSABLE,
+            unbrowsable_permissions=_granted(permissions, APPLICATION, "send", "consume"),
             dlq_permissions=_granted(permissions, APPLICATION, "send"),
         )
         self._write(etc / "broker.xml", settings)
