@@ -110,6 +110,8 @@ def main():
         results[f"clean-up: {step}"] = Result(FAILED, f"{remedies[step]} yourself: {error}")
     write_log(results)
     print(report(runner.provider, results))
+    if runner.redelivery_delay:
+        print(f"\nThe queues have a redelivery delay of about {runner.redelivery_delay:.1f} s, for which the scenes waited.")
     if strays:
         print(f"\nThe broker may have recreated these temporary queues; if so, delete them: {', '.join(strays)}")
     if target.history_url:

@@ -4,10 +4,11 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from jmsclient import connect
 from jmsclient.history import open_history
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
-from tests.support.brokers.artemis import Artemis
+from tests.support.brokers.artemis import STRICT, Artemis
 from tests.support.brokers.artemis_cluster import ArtemisCluster
 from tests.support.brokers.broker_j import BrokerJ
 from tests.support.brokers.classic import Classic
@@ -24,7 +25,9 @@ AMQP_BROKERS = (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ4, RabbitMQ42)
 JAVA_CLIENTS = (ArtemisCore, ArtemisCluster, ClassicOpenWire, OpenMq, WildFly, QpidJms)
 SERVERS = {kind.name: kind for kind in (*AMQP_BROKERS, *JAVA_CLIENTS)}
 STAND_INS = ("ibm_mq", "weblogic")
-PROVIDERS = ("embedded", *SERVERS, *STAND_INS)
+RESTRICTED = {"strict_amqp": Artemis, "strict_core": ArtemisCore}
+"""Artemis with production settings, by route."""
+PROVIDERS = ("embedded", *SERVERS, *RESTRICTED, *STAND_INS)
 IN_EVERY_CI_RUN = ("embedded", "core", "openwire", "cluster")
 """`tests/support/levels.py` leaves some of their scenes to the full run."""
 
@@ -44,9 +47,11 @@ _SPECIAL_QUEUES = {
     Classic.name: _ON_CLASSIC,
     ClassicOpenWire.name: _ON_CLASSIC | {"exclusive": "q.exclusive?vendor.consumer.exclusive=true", "small": "q.small"},
     "ibm_mq": {"forbidden": _FORBIDDEN},
+    **dict.fromkeys(RESTRICTED, _ON_ARTEMIS),
 }
+_ACTIVEMQ_CLIENTS = {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name, "strict_core"}
 # Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.
-_WITHOUT_GROUPS = set(PROVIDERS) - {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name, WildFly.name}
+_WITHOUT_GROUPS = set(PROVIDERS) - {*_ACTIVEMQ_CLIENTS, WildFly.name}
 EXCEPTIONS = {
     "needs message groups in a Java client": _WITHOUT_GROUPS,
     "a group's messages overlap without order_by, and the trigger warns": _WITHOUT_GROUPS,
@@ -54,14 +59,19 @@ EXCEPTIONS = {
         f"needs {description}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
         for kind, description in SPECIAL_QUEUES.items()
     },
-    "needs a client that can prove a rollback": set(PROVIDERS) - {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name},
+    "needs a client that can prove a rollback": set(PROVIDERS) - _ACTIVEMQ_CLIENTS,
     "needs a second node of a cluster": set(PROVIDERS) - {ArtemisCluster.name},
     # Over AMQP, Classic has no usable count, and Artemis does not always raise it when a connection breaks.
     "the message ran twice, because the provider did not count its delivery; give your workers a history": (
         Classic.name,
         Artemis.name,
         QpidJms.name,
+        "strict_amqp",
     ),
+    "needs a redelivery delay of 0 for the order; no message was lost": RESTRICTED,
+    "needs the right to create a subscription": RESTRICTED,
+    "needs the right to receive from the expiry queue": RESTRICTED,
+    "needs the right to read a queue's depth": ("strict_amqp",),
     "needs a TCP connection": ("embedded", *STAND_INS),  # these run inside the process
     "needs a broker that other processes can reach": STAND_INS,
     "needs TOPIC": STAND_INS,  # they imitate only queues
@@ -69,7 +79,7 @@ EXCEPTIONS = {
     "needs transactions": _RABBITMQ,  # RabbitMQ has none over AMQP 1.0
     "needs queue depth": (RabbitMQ.name, Classic.name),  # neither offers administration over AMQP
     "needs selectors": _RABBITMQ,  # its queues cannot filter
-    "needs temporary queues": (RabbitMQ.name,),  # version 3's AMQP 1.0 plugin has none
+    "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
     # JMS can create an ObjectMessage only from a deserialised object, and jmsclient lets Java deserialise nothing.
     "a parked or saved ObjectMessage is sent as a BytesMessage": ("openmq", "wildfly", *STAND_INS),
@@ -99,6 +109,9 @@ def running(name, tmp_path_factory):
     elif name == ArtemisCluster.name:
         with contextmanager(started)(ArtemisCluster, tmp_path_factory) as cluster, _redis(tmp_path_factory) as history_url:
             yield replace(_server_target(cluster), other_node_url=cluster.nodes[1].url, history_url=history_url)
+    elif name in RESTRICTED:
+        with contextmanager(started)(RESTRICTED[name], tmp_path_factory) as server:
+            yield _restricted_target(server)
     else:
         with contextmanager(started)(SERVERS[name], tmp_path_factory) as server:
             yield _server_target(server)
@@ -126,6 +139,21 @@ def _server_target(server):
         java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
         special_queues=_SPECIAL_QUEUES.get(server.name, {}),
         environment=_QUICK_START,
+    )
+
+
+def _restricted_target(server):
+    topic = f"{STRICT}topic"
+    with connect(server.amqp_url) as connection:
+        connection.administration.create_topic(topic)
+    target = _server_target(server)
+    return replace(
+        target,
+        url=server.as_application(target.url),
+        java_url=target.java_url and server.as_application(target.java_url),
+        queues=tuple(server.strict_queue() for _ in range(3)),
+        topic=f"topic:///{topic}",
+        special_queues=_ON_ARTEMIS,
     )
 
 

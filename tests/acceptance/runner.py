@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import suppress
+from dataclasses import replace
 from multiprocessing import Pipe
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +22,8 @@ NOT_RUN = "not run"
 SCENE_TIMEOUT = 100.0
 STEP_TIMEOUT = 45.0
 """Seconds for each check before the scenes, and for each step of a clean-up."""
+DELAYS_PER_CALL = 6
+"""Each timeout grows by this many redelivery delays."""
 ROOT = Path(__file__).parents[2]
 
 
@@ -49,14 +52,20 @@ class Runner:
         self._check("check_history")
         self.provider = self._check("check_empty")
         self._check("check_drained")  # if a worker could not write to its error destination, it would use the broker's own
+        self._target = replace(self._target, redelivery_delay=float(self._check("measure_delay")))
         return self
 
     def __exit__(self, *_):
         try:
             self._needs_clean_up |= self._has_failed  # a killed process's messages may have returned late
+            self._needs_clean_up |= any(self._root.glob("*/subscription"))  # the user may not be allowed to delete one
             self.recover()
         finally:
             self._kill()
+
+    @property
+    def redelivery_delay(self):
+        return self._target.redelivery_delay
 
     def run(self, name, timeout=SCENE_TIMEOUT):
         """Run one scene and return its `Result`."""
@@ -90,6 +99,7 @@ class Runner:
         return result.detail
 
     def _call(self, action, *arguments, timeout=STEP_TIMEOUT):
+        timeout += DELAYS_PER_CALL * self.redelivery_delay
         folder = Path(tempfile.mkdtemp(dir=self._root))
         self._log.write_bytes(b"")
         if self._process is None:

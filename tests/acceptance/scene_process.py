@@ -10,6 +10,7 @@ from multiprocessing.connection import Connection
 
 from jmsclient import AcknowledgeMode, InvalidDestinationError, JmsClientError, events
 from tests.acceptance.catalogue import all_scenes
+from tests.acceptance.redelivery import measure_delay
 from tests.acceptance.runner import FAILED, NOT_APPLICABLE, PASSED, Result
 from tests.acceptance.stage import NotApplicable, Stage, expect
 
@@ -39,6 +40,7 @@ def _has_message(connection, queue):
 
 def check_drained(stage):
     """Fail if a queue has a message left, or if it cannot be written and read."""
+    stage.wait_for_returns()
     for queue in stage.target.queues:
         expect(f"messages left on {queue}", [message.properties.get("uuid") for message in stage.drain(queue)], [])
     expect("messages left on the other node", stage.stranded(), [])
@@ -57,6 +59,8 @@ def play(stage, name):
     stage.unsubscribe()
     check_drained(stage)
     stage.settle_parked()
+    if stage.delay_broke_order:
+        raise NotApplicable("a redelivery delay of 0 for the order; no message was lost")
     return note
 
 
@@ -72,6 +76,7 @@ def purge(stage):
     """Empty the queues. Wait for late messages too, because the broker may still be requeueing those of a killed process."""
     if stage.other_node:
         purge(stage.other_node)
+    stage.wait_for_returns()
     for queue in stage.target.own_queues:
         with stage.connection.create_session() as session:
             count = 2 if queue == stage.target.special_queues.get("waiting") else 1
@@ -102,7 +107,8 @@ def _result_of(action, stage, arguments):
 
 
 def serve(pipe):
-    actions = {action.__name__: action for action in (check_history, check_empty, check_drained, play, purge, settle, unsubscribe)}
+    checks = (check_history, check_empty, check_drained, measure_delay)
+    actions = {action.__name__: action for action in (*checks, play, purge, settle, unsubscribe)}
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with suppress(EOFError, OSError):
         while True:

@@ -6,8 +6,9 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import uuid
-from contextlib import redirect_stderr, redirect_stdout, suppress
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import replace
 from functools import cached_property
 
@@ -16,6 +17,7 @@ from jmsclient.cli.main import jmsclient as command_line
 from jmsclient.history import open_history
 from jmsclient.history.entries import Claim
 from jmsclient.history.tokens import new_token
+from jmsclient.transport.probe import is_refused_right
 from tests.acceptance import network
 from tests.acceptance.target import SPECIAL_QUEUES
 from tests.support.brokers.artemis_cluster import MARKERS
@@ -24,10 +26,23 @@ from tests.support.waiting import TIMEOUT, wait_until
 TRIGGER = "acceptance"
 SEVERAL_POLLS = 0.3
 """Seconds in which a Java client's receive times out, after which it would close a consumer that it does not keep."""
+DELAY_MARGIN = 1.5
+"""The factor by which a redelivery may exceed the measured delay, which a broker may vary at random."""
 
 
 class NotApplicable(Exception):  # noqa: N818  it is an outcome, not a failure
     """Raised with the name of something that a scene needs and the target lacks."""
+
+
+@contextmanager
+def needing_right(action):
+    """End the scene as not applicable if the user may not do what the block does. A refusal anywhere else fails the scene."""
+    try:
+        yield
+    except JmsClientError as error:
+        if is_refused_right(error):
+            raise NotApplicable(f"the right to {action}") from error
+        raise
 
 
 def expect(subject, actual, expected):
@@ -58,6 +73,7 @@ class Stage:
         self.namespace = f"{target.prefix}{folder.name}"
         self.other_node = target.other_node_url and Stage(replace(target, url=target.other_node_url, other_node_url=None), folder)
         self._workers = []
+        self.delay_broke_order = False
         self.events = []
         """The names of the warnings and errors that the library has emitted during the scene."""
 
@@ -123,6 +139,12 @@ class Stage:
         if not (network.is_connected() or "attach=yes" in self.url or "bindings=yes" in self.url):
             raise NotApplicable("a broker that other processes can reach")
 
+    def require_browsing(self, queue):
+        """End the scene as not applicable if the provider can browse, but the user may not."""
+        if self.connection.capabilities.browse:
+            with needing_right("browse"), self.connection.create_session() as session:
+                list(session.create_browser(queue))
+
     def temporary_queue(self, connection):
         try:
             return connection.create_session().create_temporary_queue()
@@ -149,9 +171,24 @@ class Stage:
         self.require("durable_subscriptions")
         if self.target.topic is None:
             raise NotApplicable("TOPIC")
-        name = self.namespace
-        (self.folder / "subscription").write_text(name)  # a file, because another process cleans up after a failure
-        return self.target.topic, name
+        record = self.folder / "subscription"  # a file, because another process cleans up after a failure
+        if not record.exists():
+            self._try_subscription(record)
+            record.write_text(self.namespace)
+        return self.target.topic, self.namespace
+
+    def _try_subscription(self, record):
+        record.write_text(name := f"{self.namespace}t")
+        try:
+            with needing_right("create a subscription"), self.worker(ignore, self.target.topic, subscription=name, history=None):
+                pass
+        except NotApplicable:
+            record.unlink()
+            raise
+        with needing_right("delete a subscription"):
+            self.unsubscribe()
+        with needing_right("send to the topic"):
+            self.send("test", to=self.target.topic)
 
     def unsubscribe(self):
         if (record := self.folder / "subscription").exists():
@@ -199,8 +236,23 @@ class Stage:
     def texts(self, queue, count):
         return [message.text for message in self.receive(queue, count)]
 
+    def expect_order(self, subject, actual, expected):
+        """Compare lists of messages, of which some had returned to the queue. A redelivery delay excuses only their order."""
+        if self.target.redelivery_delay and actual != expected and sorted(actual) == sorted(expected):
+            self.delay_broke_order = True  # the scene goes on, so that its other checks still count
+        else:
+            expect(subject, actual, expected)
+
+    def wait_for_returns(self):
+        """Wait until the messages that have returned to their queues can be received again."""
+        if self.target.redelivery_delay:
+            time.sleep(DELAY_MARGIN * self.target.redelivery_delay + SEVERAL_POLLS)
+
     def drain(self, queue):
-        """Remove and return all messages of a queue. A marker shows where they end, which saves waiting for a timeout."""
+        """Remove and return all messages of a queue. A marker shows where they end, which saves waiting for a timeout.
+
+        The marker overtakes a message in its redelivery delay, so call `wait_for_returns` first if the queue may have one.
+        """
         marker, messages = uuid.uuid4().hex, []
         with self.connection.create_session() as session:
             consumer = session.create_consumer(queue)  # first, so that nothing is sent to a queue that cannot be read
@@ -218,7 +270,7 @@ class Stage:
     def _history_is_cautious(self):
         if not self.target.history_url:
             return False
-        claim = Claim(trigger=TRIGGER, id=uuid.uuid4().hex, source="uuid", token=new_token(), lease=1, history_ttl=1)
+        claim = Claim(trigger=TRIGGER, id=uuid.uuid4().hex, source="uuid", token=new_token(), lease=1)
         with self.history() as history:
             return history.exchange([claim])[0].cautious
 

@@ -40,6 +40,8 @@ class Target:
     """Without one, each scene has a new SQLite file."""
     special_queues: dict[str, str] = field(default_factory=dict)
     """The names of queues, by their keys in `SPECIAL_QUEUES`."""
+    redelivery_delay: float = 0.0
+    """The seconds for which the queues withhold a returned message. The runner measures it."""
     environment: dict[str, str] = field(default_factory=dict)
     prefix: str = field(default_factory=lambda: f"acceptance{secrets.token_hex(2)}")
     """The prefix of this run's durable subscriptions and history namespaces."""

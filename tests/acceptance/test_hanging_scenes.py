@@ -26,7 +26,7 @@ RESULTS = {
     ],
 )
 def test_scene_that_never_ran_has_its_own_result(monkeypatch, tmp_path, capsys, scenes, totals, exit_code):
-    runner = MagicMock(clean_up_errors={}, stray_queues=list)
+    runner = MagicMock(clean_up_errors={}, stray_queues=list, redelivery_delay=0)
     runner.__enter__.return_value = runner
     runner.run.side_effect = [RESULTS[scene] for scene in scenes.split()]
     monkeypatch.setattr(command, "Runner", lambda *_: runner)

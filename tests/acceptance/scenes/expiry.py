@@ -4,7 +4,7 @@ import threading
 import time
 
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, expect, wait_for_runs, wait_until
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, expect, needing_right, wait_for_runs, wait_until
 
 TIME_TO_LIVE = 1
 STALE = ["stale 0", "stale 1"]
@@ -30,7 +30,8 @@ def expire_behind_busy_handlers(stage, source=None, *, busy=1, shares_sessions=F
         return len(runs + expired + dead_letters)
 
     with stage.connection.create_session() as session:
-        consumer = session.create_consumer(expiry_queue, selector=f"scene = '{stage.namespace}'")  # applications may share it
+        with needing_right("receive from the expiry queue"):
+            consumer = session.create_consumer(expiry_queue, selector=f"scene = '{stage.namespace}'")  # applications may share it
         with stage.worker(book_all if "batch" in settings else book, source, **settings):
             for count, order in enumerate(slow, 1):
                 stage.send(order, to=source, properties=tag)

@@ -64,6 +64,7 @@ def dead_letter_names_its_error_and_runs_once_if_resent_twice(stage):
 
 @scene
 def command_lists_and_requeues_a_dead_letter(stage):
+    stage.require_browsing(stage.failed)
     runs = []
 
     def book(order: str):

@@ -38,6 +38,32 @@ def graceful_stop_finishes_the_handler_and_loses_nothing(stage):
     expect("parked", stage.parked(), [])
 
 
+def stop_ignores_delay(stage):
+    """Return whether a graceful stop is promised to keep the order despite a redelivery delay. No capability says so."""
+    is_artemis_over_amqp = stage.url.startswith("amqp") and "artemis" in stage.connection.metadata.provider_name
+    return is_artemis_over_amqp or stage.url.startswith("artemis")
+
+
+@scene
+def graceful_stop_keeps_the_order_of_a_backlog(stage):
+    runs, orders = [], numbers(40)
+
+    def book(order: str):
+        runs.append(order)
+        if order == "2":
+            time.sleep(SEVERAL_POLLS)  # the trigger fetches messages that it will not start
+            first.request_stop()
+            wait_until(lambda: first.stopping, TIMEOUT)
+
+    stage.send(*orders[:-1])
+    with (first := stage.worker(book)):
+        expect("stop requested", first.wait(TIMEOUT), True)
+    stage.send(orders[-1])  # it would overtake a delayed message, even if the trigger had fetched all others
+    with stage.worker(book):
+        wait_for_runs(runs, len(orders))
+    (expect if stop_ignores_delay(stage) else stage.expect_order)("runs", runs, orders)
+
+
 def die_in_three_handlers(stage):
     all_running = threading.Barrier(3, action=die)
 
@@ -256,7 +282,8 @@ def message_that_returns_after_a_lost_commit_runs_again_in_order(stage):
         output = stage.texts(stage.output, 4 - len(stage.parked()))
     if not has_proof[0]:
         raise NotApplicable("a client that can prove a rollback")
-    expect("output and parked messages", (output, stage.parked()), (numbers(4), []))
+    expect("parked", stage.parked(), [])
+    stage.expect_order("output", output, numbers(4))
 
 
 @scene

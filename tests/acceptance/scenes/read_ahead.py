@@ -119,6 +119,7 @@ def stop_a_trigger_with_a_filled_buffer(stage, policy, settings, is_mixed):
             proceed.set()
         (report,) = worker.stop().triggers
     unsubscribe()
+    stage.wait_for_returns()
     found = runs + [message.text for message in stage.drain(stage.source)]
     missing = {*PRICES, *persistent} - {*found}
     expect("messages that ran twice, or ran and stayed on the queue", sorted(found), sorted({*found}))

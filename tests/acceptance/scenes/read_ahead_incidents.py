@@ -33,7 +33,7 @@ def read_ahead_keeps_the_order_when_the_pace_changes(stage):
     for count in (350, len(prices)):
         with stage.worker(show, source, history=None):
             wait_for_runs(runs, count)
-    expect("runs", runs, prices)
+    stage.expect_order("runs", runs, prices)
 
 
 @scene
@@ -54,7 +54,8 @@ def read_ahead_keeps_the_order_across_restarts(stage):
         run_until(len(runs) + 30)
         run_until(len(runs) + 30, delay=0.007)
     run_until(len(prices))
-    expect("jumps in the order", [(last, price) for last, price in pairwise([-1, *runs]) if price != last + 1], [])
+    jumps = [(last, price) for last, price in pairwise([-1, *runs]) if price != last + 1]
+    stage.expect_order(f"runs, with the jumps {jumps}", runs, list(map(int, prices)))
 
 
 def die_while_reading_ahead(stage):
@@ -80,6 +81,7 @@ def read_ahead_loses_little_and_nothing_persistent_in_a_kill(stage):
     stage.send("first", "second")
     send_prices(stage, numbers(200))
     stage.run_until_killed(die_while_reading_ahead)
+    stage.wait_for_returns()
     left = stage.drain(stage.source)
     expect("persistent messages", sorted(message.text for message in left if message.persistent), ["first", "second"])
     untouched = sum(not message.redelivered for message in left)

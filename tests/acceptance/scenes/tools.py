@@ -3,7 +3,7 @@
 import json
 
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import NotApplicable, expect, numbers
+from tests.acceptance.stage import NotApplicable, expect, needing_right, numbers
 from tests.support.waiting import wait_until
 
 
@@ -12,6 +12,8 @@ def depth_is_reported_without_consuming(stage):
     capabilities = stage.connection.capabilities
     if not (capabilities.administration or (capabilities.depth_inquiry and capabilities.browse)):
         raise NotApplicable("queue depth")
+    with needing_right("read a queue's depth"):
+        stage.connection.administration.statistics(stage.source)
     stage.send(*numbers(12))
 
     def depth():
