@@ -176,6 +176,15 @@ def test_group_grows_until_its_handler_starts(is_running, groups):
     assert model.groups == groups
 
 
+def test_growing_group_stays_within_its_size():
+    model = Model(3, group_size=4, keeps_order=True)
+    model.request(20, steps=5)
+    assert model.groups == [3]
+    model.queue = [(number, 1) for number in range(3, 8)]
+    model.request(0)
+    assert model.groups == [4, 4]
+
+
 def test_members_of_a_rolled_back_group_return_singly_until_they_are_settled():
     model = Model(20, group_size=4, keeps_order=True)
     model.request(4)

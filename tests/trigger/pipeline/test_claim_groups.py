@@ -36,6 +36,7 @@ class GatedHistory(MemoryHistory):
         self.blocked, self.opened = threading.Event(), threading.Event()
         self.lost: str | None = None
         self.groups: list[Counter[type[Command]]] = []
+        self.delivery_counts: dict[str, int] = {}
         self._kind = kind
 
     def begin(self, batches: Sequence[CommandBatch]) -> Sent:
@@ -46,6 +47,7 @@ class GatedHistory(MemoryHistory):
         if not self.blocked.is_set() and any(isinstance(command, self._kind) for command in commands):
             self.blocked.set()
             assert self.opened.wait(60)
+        self.delivery_counts |= {command.id: command.delivery_count for command in commands if isinstance(command, Claim)}
         replies = super().exchange([command for command in commands if not self._is_lost(command)])
         remaining_replies = iter(replies)
         return [Reply(done=False, lease_lost=True) if self._is_lost(command) else next(remaining_replies) for command in commands]
@@ -201,3 +203,26 @@ def test_completing_a_group_settles_only_the_deferred_copies_of_its_own_messages
         proceed.set()
         last.set()
     assert sorted(ran) == sorted(uuids)
+
+
+@pytest.mark.rule("TR-38")
+def test_each_message_is_claimed_with_its_own_delivery_count(
+    backend: ScriptedBackend, gated: Callable[[type[Command]], GatedHistory]
+) -> None:
+    history = gated(Claim)
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(Q, concurrency=2, micro_batch=GROUP_SIZE, prefetch=100)
+    def book(body: str) -> None:
+        pass
+
+    counts = {"before": 1, "redelivered": 2, "after": 1}
+    with worker:
+        backend.deliver(Q, messages("first"))
+        assert history.blocked.wait(60)
+        for uuid, count in counts.items():
+            backend.deliver(Q, messages(uuid), count)
+        wait_until(lambda: worker.triggers[Q].buffer["buffered"] == len(counts))
+        history.opened.set()
+        wait_until(lambda: worker.triggers[Q].counters["completed"] == len(counts) + 1)
+    assert history.delivery_counts == {"first": 1, **counts}
