@@ -57,7 +57,7 @@ settings.load_profile("unhurried")
 for area in ("amqp", "background", "connection", "consumer", "embedded", "history", "intake", "session", "transport", "trigger"):
     logger_of(area)
 
-pytest_plugins = ["tests.support.levels"]
+pytest_plugins = ["tests.support.levels", "tests.support.source_scans"]
 
 REDIS_URL = "JMSCLIENT_TEST_REDIS_URL"
 

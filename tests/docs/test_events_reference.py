@@ -7,7 +7,7 @@ import re
 from functools import cache
 
 from tests.support.docs import ROOT
-from tests.support.source import source_trees
+from tests.support.source import source_texts, source_trees
 
 PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}
@@ -21,6 +21,8 @@ def emitted() -> dict[str, str]:
     """Map each event name to the source location that emits it. Only string literals and module constants are recognised."""
     locations: dict[str, str] = {}
     for path, tree in source_trees().items():
+        if not any(f"{name}(" in source_texts()[path] for name in CALLS | METHODS):
+            continue
         constants = {
             target.id: node.value.value
             for node in tree.body
