@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, RequestTimeoutError
+from jmsclient.testing import ManualClock
 from jmsclient_amqp.connection import connector
 from tests.support.amqp.connection_errors import QUOTED, SECRET, TIMEOUT, connect, refused, responds_with, server
 from tests.support.amqp.peer import Peer
@@ -56,7 +57,7 @@ def test_non_amqp_1_0_response_is_identified_in_the_error(data: bytes, kind: typ
 
 def test_unresponsive_peer_times_out() -> None:
     with server(responds_with(b"", keep_open=True)) as port:
-        error = refused(f"amqp://127.0.0.1:{port}", 0.3)
+        error = refused(f"amqp://127.0.0.1:{port}", 0.3, ManualClock())  # only the wait for the peer may time out
     assert isinstance(error, RequestTimeoutError)
     assert "amqps://" in str(error)
 
@@ -329,7 +330,8 @@ def test_tls_to_plain_port_suggests_amqp_scheme() -> None:
     with server(responds_with(b"AMQP\x00\x01\x00\x00")) as port:
         assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}"))
     with server(responds_with(b"", keep_open=True)) as port:
-        assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}", 1.0))
+        # The clock stands still, so that loading the CA certificates cannot use up the timeout before the handshake.
+        assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}", 1.0, ManualClock()))
 
 
 def test_missing_ca_file_is_named_in_the_error(tmp_path: Path, certificates: Path) -> None:

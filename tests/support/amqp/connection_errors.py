@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import JmsClientError
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.registry import find_backend, parse_url
@@ -20,8 +21,8 @@ QUOTED = "s3cret%2F%40%3A%2541%2B"
 TIMEOUT = 10.0
 
 
-def connect(url: str, timeout: float = TIMEOUT) -> Transport:
-    endpoint = parse_url(url)
+def connect(url: str, timeout: float = TIMEOUT, clock: Clock = SYSTEM_CLOCK) -> Transport:
+    endpoint = parse_url(url, clock=clock)
 
     class Listener:
         def lost(self, error: Exception) -> None:
@@ -30,12 +31,12 @@ def connect(url: str, timeout: float = TIMEOUT) -> Transport:
     return find_backend(endpoint.scheme).connect(endpoint, Listener(), deadline=endpoint.clock.deadline(timeout))
 
 
-def refused(url: str, timeout: float = TIMEOUT) -> JmsClientError:
+def refused(url: str, timeout: float = TIMEOUT, clock: Clock = SYSTEM_CLOCK) -> JmsClientError:
     """Return the error of a failed connect. Assert that it is raised in time, leaves no thread and shows no password."""
     before = set(threading.enumerate())
     start = time.monotonic()
     with pytest.raises(JmsClientError) as caught:
-        connect(url, timeout)
+        connect(url, timeout, clock)
     assert time.monotonic() - start < timeout + 5.0
 
     def leftover_threads() -> set[threading.Thread]:
