@@ -238,17 +238,23 @@ class CheckContext:
         self.wait_for(lambda: len(sink.arrivals) >= number, f"expected {number} arrivals, got {sink.arrivals}")
         return sink.arrivals[:number]
 
-    def consume_remaining(self, queue: Destination | None = None) -> RecordingSink:
+    def consume_remaining(self, queue: Destination | None = None, *, requeued: int = 0) -> RecordingSink:
         """Consume the messages that remain on the queue, and return the sink that holds them.
 
         A new transport sends an end marker and receives until the marker arrives. This proves that the queue has no other messages,
         without waiting for a timeout.
+
+        A broker may notice a lost connection after the marker has passed. `requeued` is the number of messages to wait for then.
         """
         session = self.open_session(self.connect())
         self.send(_END_MARKER, session=session, queue=queue)
         receiver, sink = self.open_receiver(session=session, queue=queue)
         receiver.request(_AMPLE_CREDIT)
         self.wait_for(lambda: _END_MARKER in sink.bodies, f"expected the mark after {sink.bodies}")
+        if sink.bodies.index(_END_MARKER) < requeued:
+            self.wait_for_arrivals(sink, requeued + 1)
+            self.send(_END_MARKER, session=session, queue=queue)
+            self.wait_for(lambda: sink.bodies.count(_END_MARKER) > 1, f"expected another mark after {sink.bodies}")
         receiver.settle(sink.arrivals, ACCEPT)
         session.flush(self.deadline)
         session.close(self.deadline)

@@ -169,7 +169,7 @@ def a_lost_link_is_told_once_and_its_messages_come_back(context: CheckContext) -
     receiver.settle(arrivals[2:], ACCEPT)
     context.session.flush(context.deadline)
     context.lose_link()
-    remaining = context.consume_remaining()
+    remaining = context.consume_remaining(requeued=2)
     counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
     assert counts.keys() == {"seen", "unseen"}
     if context.capabilities.count_after_loss != "unspecified":
@@ -212,7 +212,7 @@ def settling_on_a_dead_receiver_does_nothing(context: CheckContext) -> None:
     receiver.settle(arrivals, RETRY)
     receiver.handing_over(arrivals)
     receiver.request(5)
-    remaining = context.consume_remaining()
+    remaining = context.consume_remaining(requeued=2)
     assert sorted(remaining.bodies) == ["a", "b"]
     assert len(context.sinks[0].arrivals) == 2
 

@@ -145,7 +145,7 @@ def a_lost_link_rolls_back(context: CheckContext) -> None:
     context.lose_link()
     with pytest.raises((TransactionRolledBackError, ConnectionLostError)):
         session.commit(context.deadline)
-    assert context.consume_remaining().bodies == ["a"]
+    assert context.consume_remaining(requeued=1).bodies == ["a"]
 
 
 @check("IF-28")

@@ -220,3 +220,18 @@ def test_check_does_not_apply_without_its_hook(context):
 def test_malformed_message_passes_on_the_embedded_broker(context):
     run("a_malformed", context)
     assert context.report_properties == []
+
+
+@pytest.mark.parametrize("prefix", ["a_lost_link_rolls", "a_lost_link_is_told"])
+def test_check_passes_if_the_broker_notices_a_lost_link_late(prefix, context, monkeypatch):
+    broker, unnoticed = context.transport.broker, []
+
+    def notice_and_wait(wait, sink, number):
+        while unnoticed:
+            broker.executor.call(unnoticed.pop())
+        return wait(sink, number)
+
+    wrap(monkeypatch, type(broker.lifecycle), "lose_session", lambda lose, session: unnoticed.append(lambda: lose(session)))
+    wrap(monkeypatch, CheckContext, "wait_for_arrivals", notice_and_wait)
+    run(prefix, context)
+    assert (unnoticed, context.report_properties) == ([], [])
