@@ -579,6 +579,10 @@ class Intake:
 
     # -- closing ----------------------------------------------------------------------------------------------------
 
+    def defer_releases(self) -> bool:
+        """Call `Receiver.defer_releases` on the current receiver. During an outage, the broker already has the messages."""
+        return (receiver := self._current_receiver) is not None and receiver.defer_releases()
+
     def close(self, deadline: float | None, *, discard_taken: bool = True, keep_receiver: bool = False) -> CloseReport:
         """Drain until `deadline`, release the kept messages, discard the taken ones and close the receiver. Idempotent.
 

@@ -437,6 +437,16 @@ class Receiver(ABC):
         """
         return None
 
+    def defer_releases(self) -> bool:
+        """Leave the messages that are released from now on to `close`, if a release could change their order.
+
+        The core calls this when an ordered trigger stops, and requests no more messages afterwards.
+
+        Returns:
+            Whether releases are deferred. The core then closes the receiver as soon as the trigger's calls have ended.
+        """
+        return False
+
     @abstractmethod
     def close(self, deadline: float | None) -> None:
         """Close the receiver. Idempotent. Nothing is delivered after it returns.

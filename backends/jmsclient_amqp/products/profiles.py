@@ -117,6 +117,8 @@ class ProductProfile:
 
     If so, the client waits until the broker has processed the release before it grants credit.
     """
+    delays_released: bool = False
+    """Whether a queue's redelivery delay applies to a released message, whereas a detach neither delays nor counts it."""
     forgets_what_it_sent: bool = False
     """Whether the broker ignores messages in flight when it computes credit, and therefore sends more messages than requested.
 
@@ -148,6 +150,7 @@ ARTEMIS: Final = ProductProfile(
     delays_if_offered=True,
     drain_flushes_presettled=True,
     requeues_asynchronously=True,
+    delays_released=True,
     queue_check="browse",
     lookup_names_queue=True,
     temporary_names=r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$",
