@@ -27,7 +27,7 @@ from jmsclient.errors import (
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.administration.artemis.control import BROKER, ArtemisControl
 from tests.support.amqp.faults import cut
-from tests.support.brokers.artemis import CLERK, VISITOR
+from tests.support.brokers.artemis import CLERK, STRICT, VISITOR
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
@@ -66,6 +66,13 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 
 
 # -- inspection --------------------------------------------------------------------------------------------------------
+
+
+def test_create_queue_needs_no_auto_creation(connection, admin):
+    name = STRICT + secrets.token_hex(6)
+    admin.create_queue(name)
+    connection.send(name, "17")
+    assert connection.create_session().create_consumer(name).receive(TIMEOUT).text == "17"
 
 
 def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
