@@ -12,7 +12,7 @@ from urllib.parse import unquote
 import jpype
 from cachetools import LRUCache
 
-from jmsclient.destination import Destination, Topic, display_name
+from jmsclient.destination import Destination, Topic, display_name, parse_destination
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
@@ -40,6 +40,18 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
             f"{display_name(destination)} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
         )
     return java_destination
+
+
+def java_reply_to(context: JvmContext, session: Any, address: str) -> Any:
+    """Return the Java destination for JMSReplyTo. It need not exist, so that a request can outlive its requester."""
+    destination = parse_destination(address)
+    try:
+        return to_java(context, session, destination)
+    except jpype.JException as exception:
+        is_missing = not destination.jndi and isinstance(context.translate(exception), InvalidDestinationError)
+        if is_missing and (target := context.profile.missing_destination(destination)) is not None:
+            return target
+        raise
 
 
 def _resolve(context: JvmContext, session: Any, destination: Destination, *, takes: bool) -> Any:

@@ -14,7 +14,7 @@ import org.apache.activemq.security.DefaultAuthorizationMap;
 import org.apache.activemq.security.SimpleAuthenticationPlugin;
 
 /** Classic FOLDER PORT USER : runs a durable ActiveMQ Classic in this process. BROKER_PASSWORD holds the password of all users.
- * The user "poor" may use only the `live.` queues, and the user "sender" may only write to max3.inbox. */
+ * The user "poor" may use only the `live.` and `absent.` queues, and the user "sender" may only write to max3.inbox. */
 public class Classic {
     /** Grants groups access to the destinations that match a name. The permissions of matching entries add up. */
     private static AuthorizationEntry allowed(boolean topic, String names, String groups) throws Exception {
@@ -55,8 +55,10 @@ public class Classic {
         DefaultAuthorizationMap rights = new DefaultAuthorizationMap();
         AuthorizationEntry inbox = allowed(false, "max3.inbox", "users");
         inbox.setWrite("sender");
+        AuthorizationEntry absent = allowed(false, "absent.>", "poor");
+        absent.setAdmin("users");  // so "poor" cannot create these queues
         rights.setAuthorizationEntries(
-            List.of(inbox, allowed(false, ">", "users"), allowed(true, ">", "users"), allowed(false, "live.>", "poor")));
+            List.of(inbox, absent, allowed(false, ">", "users"), allowed(true, ">", "users"), allowed(false, "live.>", "poor")));
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(rights)});
         PolicyEntry scanned = policy("max3.inbox");
         scanned.setExpireMessagesPeriod(500);
