@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from jmsclient import Message, Retry, Worker
+from jmsclient import Retry, Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.links import ScriptedReceiver
@@ -64,11 +64,12 @@ def test_only_ordered_triggers_defer_their_releases(backend, calls, settings, de
     assert calls[-1] == ("close", "orders")
 
 
+@pytest.mark.usefixtures("fixed_read_ahead")
 @pytest.mark.parametrize("taken", [1, 2], ids=["retry", "buffered"])
 @pytest.mark.parametrize(("policy", "defers"), [("DELIVER_ALL", False), ("DELIVER_CURRENT", True)])
 def test_kept_messages_do_not_wait_for_taken_ones(backend, calls, taken, policy, defers):
-    backend.deliver(Q, [Message("price") for _ in range(taken)], persistent=False)
-    backend.deliver(Q, [Message("order")])
+    backend.deliver(Q, ["price"] * taken, persistent=False)
+    backend.deliver(Q, ["order"], persistent=True)
     worker, started, gate = Worker(backend.url, history=None), threading.Event(), threading.Event()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES&readAheadClosePolicy={policy}", name="book", retry=Retry(1, first=TIMEOUT))
@@ -89,7 +90,7 @@ def test_kept_messages_do_not_wait_for_taken_ones(backend, calls, taken, policy,
 
 
 def test_receiver_closes_when_its_own_calls_have_ended(backend, calls):
-    backend.deliver("queue:///reports", [Message("report")])
+    backend.deliver("queue:///reports", ["report"])
     worker, started, gate = Worker(backend.url), threading.Event(), threading.Event()
 
     @worker.trigger("reports")
