@@ -37,7 +37,7 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     """Render the overview. `stale` dims it and adds a warning that the console has stopped responding."""
     now = overview["at"]
     time_of_day = time.strftime("%H:%M:%S", time.localtime(overview["at"]))
-    triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")
+    triggers = ("trigger", "state", "running", "longest", "done/s", "dups", "median", "p99", "buffered")
     view = Group(
         Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {time_of_day}"), "dim")),
         Text(printable(overview["summary"])),
@@ -111,6 +111,7 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
         running,
         longest,
         _format_number(trigger["rate"]),
+        _format_number(trigger.get("duplicates")),  # an older console leaves it out
         *latencies,
         _format_number(trigger["kept"] + trigger["taken"]),
     ]

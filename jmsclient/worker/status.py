@@ -62,6 +62,8 @@ class TriggerStatus(TypedDict):
     """See `RunningTrigger.read_ahead_buffers`. Older workers leave out this and `discarded`."""
     discarded: NotRequired[int]
     finished: int
+    duplicates: NotRequired[int]
+    """The number of `finished` messages that were skipped as duplicates. Older workers leave it out."""
     dead_lettered: NotRequired[int]
     history_lost: NotRequired[float | None]
     """The seconds since the data loss for which the history is cautious. Older workers leave it out."""
@@ -182,6 +184,7 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         read_ahead=trigger.read_ahead_buffers,
         discarded=buffer["discarded"],
         finished=int(totals["completed"] + totals["duplicate"]),
+        duplicates=int(totals["duplicate"]),
         dead_lettered=int(totals["dead_lettered"]),
         history_lost=trigger.history_loss_age,
     )

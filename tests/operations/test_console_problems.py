@@ -8,7 +8,15 @@ from jmsclient.operations.console.problems import checked_sources, find_problems
 
 pytestmark = pytest.mark.rule("OP-9")
 WORKER = {"key": "w", "name": "w", "state": "alive", "connected": False, "heard": 1.0}
-TRIGGER = {"key": "t", "name": "t", "destinations": [], "state": "suspended", "reason": None, "long_runs": []}
+TRIGGER = {
+    "key": "t",
+    "name": "t",
+    "destinations": [],
+    "state": "suspended",
+    "reason": None,
+    "sample": {"finished": 0, "duplicates": 0},
+    "long_runs": [],
+}
 TRIGGER |= dict.fromkeys(("processes", "processes_in_state", "kept", "taken"), 1)
 QUEUE = {"key": "q", "name": "q", "role": "consumed", "messages_current": 500, "subscriptions": {}, "consumers_current": 0}
 QUEUE |= {"blocked_senders": 0, "consumption_paused": False, "production_paused": True, "insertion_paused": False}

@@ -16,6 +16,8 @@ from jmsclient.operations.console.text import Json, as_text, pluralize, short_na
 
 SLOW_RUN_FACTOR = 3
 """A handler run is reported as slow when it takes this many times its trigger's 99th percentile duration."""
+SUSPICIOUS_DUPLICATE_SHARE = 0.95
+"""A trigger is reported if it skipped at least this share of its recent messages as duplicates."""
 MAX_OUTBOX_AGE = 60.0
 MIN_GROWING_DEPTH = 100
 """The minimum number of waiting messages for a queue to be reported as growing."""
@@ -72,6 +74,7 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
         sources = [item for item in destinations if item["name"] in trigger["destinations"]]
         problems += _from("triggers", _state_problems(trigger, outages.get(trigger["key"])))
         problems += _from("triggers", _long_run_problems(trigger, sources, overview["at"]))
+        problems += _from("triggers", _duplicate_problems(trigger))
     problems += _from("triggers", _loss_problems(overview["triggers"]))
     problems += _message_problems(overview)
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
@@ -228,6 +231,15 @@ def _backlog(trigger: Json, sources: list[Json]) -> str:
     if sources and all(row["messages_current"] is not None for row in sources):
         return f"{pluralize(waiting, 'message')} waiting."
     return f"At least {pluralize(waiting, 'message')} waiting." if waiting else "The backlog is unknown."
+
+
+def _duplicate_problems(trigger: Json) -> Iterator[Problem]:
+    duplicates, finished = trigger["sample"]["duplicates"], trigger["sample"]["finished"]
+    if finished and duplicates / finished >= SUSPICIOUS_DUPLICATE_SHARE:
+        row_key = f"trigger:{trigger['key']}"
+        title = f"{trigger['name']} skipped {duplicates:,} of {finished:,} recent messages as duplicates"
+        text = "Unless they were sent or delivered again, different messages share an id. Check id_from or the uuid property."
+        yield Problem(f"duplicates:{row_key}", "look", title, text, "Details", ("now", row_key), about=row_key)
 
 
 def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.text import Json, as_text, short_name
@@ -13,6 +14,25 @@ STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
 """A rate is computed only if the time between two readings of a trigger's message count is within this range of seconds."""
+MIN_DUPLICATE_SAMPLE = 20
+"""The minimum number of messages in a `_DuplicateSample`. A sample of fixed duration would miss a trigger with little traffic."""
+
+
+@dataclass(frozen=True, slots=True)
+class _DuplicateSample:
+    """The latest messages that a trigger finished in one process, and its totals at their end."""
+
+    finished: int = 0
+    duplicates: int = 0
+    total_finished: int = 0
+    total_duplicates: int = 0
+
+    def updated(self, status: TriggerStatus) -> _DuplicateSample:
+        """Return the next sample if enough messages have finished since this one, or else this one."""
+        finished = status["finished"] - self.total_finished
+        if finished < MIN_DUPLICATE_SAMPLE or "duplicates" not in status:
+            return self
+        return _DuplicateSample(finished, status["duplicates"] - self.total_duplicates, status["finished"], status["duplicates"])
 
 
 class TriggerMetrics:
@@ -21,17 +41,21 @@ class TriggerMetrics:
     def __init__(self) -> None:
         self._last_counts: dict[tuple[str, str], tuple[float, int, float | None]] = {}
         """Maps a process's run id and a trigger name to the process's uptime, the number of finished messages and their rate."""
+        self._samples: dict[tuple[str, str], _DuplicateSample] = {}
 
     def rows(self, live_processes: Sequence[ProcessSnapshot]) -> list[Json]:
         """Return one row per trigger. The latencies are those of the slowest process."""
         process_statuses: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
         counts = {}
+        samples = {}
         for process in live_processes:
             for trigger in process.status["triggers"]:
                 process_statuses[trigger["name"]].append((process, trigger))
                 key = process.status["run"], trigger["name"]
                 counts[key] = self._updated_count(key, process.status["uptime"], trigger["finished"])
+                samples[key] = self._samples.get(key, _DuplicateSample()).updated(trigger)
         self._last_counts = counts
+        self._samples = samples
         return [self._row(name, process_statuses[name]) for name in sorted(process_statuses, key=short_name)]
 
     def _updated_count(self, key: tuple[str, str], uptime: float, finished_count: int) -> tuple[float, int, float | None]:
@@ -48,6 +72,8 @@ class TriggerMetrics:
         statuses = [trigger for _, trigger in process_statuses]
         worst_status = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
         rates = [self._last_counts[process.status["run"], name][2] for process, _ in process_statuses]
+        samples = [self._samples[process.status["run"], name] for process, _ in process_statuses]
+        all_report_duplicates = all("duplicates" in status for status in statuses)
         runs: list[Json] = [
             {
                 "id": as_text(run["id"] or "(no id)"),
@@ -75,6 +101,8 @@ class TriggerMetrics:
             "taken": sum(status["taken"] for status in statuses),
             "read_ahead": list(buffers.values()) if buffers or all("read_ahead" in status for status in statuses) else None,
             "discarded": sum(status.get("discarded", 0) for status in statuses),
+            "duplicates": sum(status["duplicates"] for status in statuses) if all_report_duplicates else None,
+            "sample": {"finished": sum(each.finished for each in samples), "duplicates": sum(each.duplicates for each in samples)},
             "dead_lettered": sum(status.get("dead_lettered", 0) for status in statuses),
             "history_lost_at": max(losses, default=None),
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),

@@ -35,6 +35,7 @@ export function triggersTable(triggers) {
 					"number longest",
 				),
 				cell(rate(trigger.rate), "number wide"),
+				cell(number(trigger.duplicates), "number wide"),
 				cell(duration(trigger.median), "number wide"),
 				cell(duration(trigger.p99), "number wide"),
 				cell(number(trigger.kept), "number wide"),
@@ -49,9 +50,10 @@ export function triggersTable(triggers) {
 		"triggers",
 		[
 			["Trigger"],
-			["Running", triggers.some((trigger) => trigger.concurrency > 4) ? "running" : "running few"],
+			["Running", "running"],
 			["Longest", "number longest"],
 			["Done/s", "number wide"],
+			["Duplicates", "number buffer wide"],
 			["Median", "number wide"],
 			["p99", "number wide"],
 			["Prefetched", "number buffer wide"],
@@ -119,6 +121,13 @@ function triggerDetails(trigger) {
 				),
 				h("span", null, enabled ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
 			),
+		),
+		h(
+			"p",
+			null,
+			trigger.duplicates == null
+				? "The number of duplicates is unknown, because an older worker does not report it."
+				: `Skipped ${pluralize(trigger.duplicates, "duplicate")} since the workers started.`,
 		),
 		Boolean(buffers) && h("p", null, `Reads ahead ${buffers}. Discarded since the workers started: ${trigger.discarded}.`),
 	);
