@@ -58,6 +58,9 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     confirm(page, "Send again")
     wait_for_text(row(page, "unsent-1"), "sends again")
     click_link(page, "doubt-1")
+    press(page, "Mark as done")
+    wait_for_text(page.get_by_role("dialog"), "outgoing messages may not have been sent")
+    confirm(page, "Cancel")
     press(page, "Run it again")
     confirm(page, "Run again")
     wait_for_text(row(page, "doubt-1"), "runs again")
@@ -69,6 +72,7 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     assert count.evaluate(COUNT_LINES, "5,000 selected") == 1
     page.set_viewport_size(size)
     press(page.get_by_role("group"), "Mark as done")
+    wait_for_text(page.get_by_role("dialog"), "outgoing messages may not have been sent")
     confirm(page, "Mark as done")
     wait_for_text(row(page, "doubt-3"), "marked done")
 

@@ -34,7 +34,9 @@ export const decide = {
 			{
 				title: `Mark ${name} as done?`,
 				yes: "Mark as done",
-				text: "The handler will not run again. Any unfinished work stays unfinished.",
+				text:
+					"The handler will not run again. Its outgoing messages may not have been sent, even if its other work is done. " +
+					"Marking as done does not send them or finish any work.",
 			},
 		),
 };
@@ -134,7 +136,7 @@ function messageActions(message) {
 				button([h("b", null, "Send again"), h("small", null, unconfirmed(message.outgoing))], () =>
 					decide.send([message.key], message.id),
 				),
-			button([h("b", null, "Mark as done"), h("small", null, "The message was processed.")], () =>
+			button([h("b", null, "Mark as done"), h("small", null, "The message was processed. Check its outgoing messages too.")], () =>
 				decide.duplicate([message.key], message.id),
 			),
 			button([h("b", null, "Run it again"), h("small", null, "The message was not processed.")], () =>
