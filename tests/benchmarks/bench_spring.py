@@ -230,14 +230,15 @@ RATIOS += tuple(
         *((kind, "send") for kind in ("plain", "64", "outbox", "AMQP", "AMQP outbox")),
     )
 )
-RATIOS += (
+RATIOS += tuple(
     Ratio(
-        name="Classic 5 ms away, Java client: handlers send, and each send is confirmed, to Spring JMS",
-        ours=partial(rate, "plain", "Classic", 5, "send"),
-        theirs=partial(rate, "spring", "Classic", 5, "send"),
-        target=0.8,
+        name=f"Classic {delay} ms away, Java client: handlers send, and each send is confirmed, to Spring JMS",
+        ours=partial(rate, "plain", "Classic", delay, "send"),
+        theirs=partial(rate, "spring", "Classic", delay, "send"),
+        target=target,
         pairs=3,
-    ),
+    )
+    for delay, target in ((5, 0.8), (1, None))
 )
 RATIOS += tuple(
     Ratio(
