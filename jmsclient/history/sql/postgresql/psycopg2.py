@@ -20,7 +20,10 @@ class Psycopg2Driver(PostgresqlDriver):
 
     def _script(self, statements: Sequence[str], values: Sequence[Any]) -> Result:
         self._join_transaction()
-        return self._execute_with(self.raw, "; ".join(statements).replace("?", "%s"), values, cursor_factory=None)
+        result = self._execute_with(self.raw, "; ".join(statements).replace("?", "%s"), values, cursor_factory=None)
+        # psycopg2 returns binary data as a memoryview of characters, which never equals bytes.
+        result.rows = [tuple(bytes(value) if isinstance(value, memoryview) else value for value in row) for row in result.rows]
+        return result
 
     @property
     def is_lost(self) -> bool:
