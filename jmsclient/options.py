@@ -173,14 +173,26 @@ TRANSIENT_ERRORS = (TransientError, ConnectionError, TimeoutError)
 """The handler exceptions that are retried by default. After a timeout, the operation may already have taken effect."""
 
 
+class DefaultErrors(tuple[type[Exception], ...]):
+    """The type of the default of `Retry.on`, which distinguishes it from a program's own list of the same exceptions."""
+
+    __slots__ = ()
+
+
+_DEFAULT_ERRORS = DefaultErrors(TRANSIENT_ERRORS)
+
+
 @dataclass(frozen=True, slots=True)
 class Retry:
     """A policy for retrying a failed handler, with exponential backoff, before its message is settled."""
 
     times: int
     """The maximum number of retries after the first attempt. The history keeps the count across restarts."""
-    on: tuple[type[Exception], ...] = TRANSIENT_ERRORS
-    """The exception types to retry. Errors that report an unknown outcome are never retried."""
+    on: tuple[type[Exception], ...] = _DEFAULT_ERRORS
+    """The exception types to retry. Errors that report an unknown outcome are never retried.
+
+    If you leave this out, a handler with the history's transaction also retries PostgreSQL's deadlocks and serialization failures.
+    """
     first: Seconds = 1.0
     """Seconds before the first retry. `TransientError.retry_after` overrides the delay."""
     factor: float = 2.0
@@ -198,7 +210,8 @@ class Retry:
         kinds = (value,) if isinstance(value, type) else value
         if not isinstance(kinds, tuple | list) or not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
             raise ConfigurationError(f"on={self.on!r}: expected exceptions, such as (TransientError, ConnectionError)")
-        object.__setattr__(self, "on", tuple(kinds))
+        if not isinstance(kinds, DefaultErrors):
+            object.__setattr__(self, "on", tuple(kinds))
 
     def pause(self, number: int) -> float:
         """Calculate the delay before a retry.

@@ -18,9 +18,9 @@ from jmsclient.history.failures import (
     ConnectionsExhaustedError,
     DatabaseDisconnectedError,
     causes,
+    is_conflict,
     is_exhausted,
     is_write_outage,
-    sqlstate,
 )
 from jmsclient.history.sql.drivers import driver_of
 from jmsclient.history.sql.sources import reset_session
@@ -29,7 +29,6 @@ from jmsclient.history.sql.watchdog import Watchdog
 SERVER_VENDORS = ("postgresql", "mysql")
 VENDORS = (*SERVER_VENDORS, "sqlite")
 CONNECT_TIMEOUT = 2
-_CONFLICT_SQLSTATES = ("40001", "40P01")  # serialization failure, deadlock
 
 logger = logger_of("django")
 
@@ -203,5 +202,5 @@ def _history_error_class(error: Exception, raw: Any) -> type[HistoryUnavailableE
     if isinstance(error, db.Error) and driver_of(raw).is_closed:
         return DatabaseDisconnectedError
     cause = error.__cause__ or error
-    conflict = sqlstate(cause) in _CONFLICT_SQLSTATES or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
+    conflict = is_conflict(cause) or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
     return HistoryUnavailableError if conflict or (isinstance(error, db.Error) and is_write_outage(cause)) else None

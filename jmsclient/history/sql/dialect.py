@@ -115,6 +115,10 @@ class Dialect(ABC, Generic[D]):
             Whether the transaction may be unable to write a row that another transaction has changed since its first query.
         """
 
+    def idle_limit(self, driver: D) -> float:
+        """Return the seconds of PostgreSQL's `idle_in_transaction_session_timeout` on this connection, or 0 for no limit."""
+        return 0.0
+
     @abstractmethod
     def end_handler(self, driver: D, commit_within: float, *, resets: bool) -> list[str]:
         """Return the statements before a completion, which release the savepoint and limit the time until the commit.

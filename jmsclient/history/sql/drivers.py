@@ -79,6 +79,10 @@ class Driver(ABC):
     # What `tracking` has seen of the handler:
     waiting_since: float | None = None
     """The time since which it has waited for the server, or None."""
+    paused_since: float | None = None
+    """The time since which it has not used the connection, or None."""
+    longest_pause = 0.0
+    """The longest time in seconds for which it has not used the connection."""
     outages: tuple[BaseException, ...] = ()
     """The errors of its statements that mean that the database accepts no writes."""
     has_committed = False
@@ -259,6 +263,7 @@ class Driver(ABC):
     def _call(self, name: str, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Make and record a call of the handler that waits for the server."""
         self.record_call(name)
+        self.end_pause()
         self.waiting_since = monotonic()
         try:
             return method(*arguments, **options)
@@ -267,6 +272,15 @@ class Driver(ABC):
             raise
         finally:
             self.waiting_since = None
+            self.begin_pause()
+
+    def begin_pause(self) -> None:
+        self.paused_since = monotonic()
+
+    def end_pause(self) -> None:
+        since, self.paused_since = self.paused_since, None
+        if since is not None:
+            self.longest_pause = max(self.longest_pause, monotonic() - since)
 
     def record_call(self, name: str) -> None:
         self.has_committed |= name == "commit"

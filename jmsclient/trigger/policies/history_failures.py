@@ -10,8 +10,9 @@ import logging
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryDataError, describe_error
 from jmsclient.history.entries import Command, Park, State
-from jmsclient.history.failures import is_ended_transaction
+from jmsclient.history.failures import causes, is_ended_transaction, is_idle_timeout
 from jmsclient.jms.receiving.failure_tracker import MAX_REDELIVERY_DELAY, delay_after_failures
+from jmsclient.jms.sending.send_errors import is_backpressure, is_outage
 from jmsclient.transport.contract import RELEASE, RETRY
 from jmsclient.trigger.execution.transaction import UnrecordedError
 from jmsclient.trigger.policies.disposal import Disposal
@@ -29,7 +30,8 @@ DISPLACED = "displaced"
 MAX_RERUNS = 20
 """The number of failed history transactions after which the message itself is the likely cause.
 
-The message is then redelivered instead of being rerun in place, so that the delivery limit ends its runs.
+The message is then redelivered instead of being rerun in place, so that the delivery limit ends its runs. If its handler keeps
+outlasting the database's limit for idle transactions, it is dead-lettered, because some queues have no delivery count.
 """
 MAX_RERUN_DELAY = 5.0
 STANDSTILL_ATTEMPT = 3
@@ -54,6 +56,21 @@ def _is_attributed(call: CallRecord) -> bool:
     """Return whether the message that caused the call's error drops out of the batch, so that the others can stay together."""
     error = call.error
     return (isinstance(error, UnrecordedError) and error.lease_lost) or any(error is own for own in call.message_errors.values())
+
+
+def _reruns_in_place(item: WorkItem) -> bool:
+    """Return whether a message whose transaction has failed runs again here, instead of being redelivered or parked."""
+    if item.was_idle_too_long and not item.is_taken:  # its redeliveries might never end
+        return True
+    return item.claimed and item.attempt <= MAX_RERUNS
+
+
+def _is_handler_too_slow(error: UnrecordedError) -> bool:
+    """Return whether the database has ended an idle transaction, unless it was idle because the broker did not take a send."""
+    waited_for_broker = any(
+        is_outage(each) or is_backpressure(each) or isinstance(each, SendInDoubtError) for each in causes(error)
+    )
+    return is_idle_timeout(error.__cause__) and not waited_for_broker
 
 
 class HistoryFailurePolicy:
@@ -110,6 +127,12 @@ class HistoryFailurePolicy:
             return FinalAction.LEASE_LOST
         if isinstance(error.__cause__, HistoryDataError):
             return (yield from self.refused(item, None, error.__cause__))
+        is_too_slow = _is_handler_too_slow(error)
+        # The error must recur, because an outage may have caused all earlier reruns.
+        if is_too_slow and item.was_idle_too_long and item.attempt > MAX_RERUNS:
+            self._stalled = None
+            return (yield from self.refused(item, None, HistoryDataError(str(error))))
+        item.was_idle_too_long = is_too_slow
         failure = self._in_flight.failures.record(item.arrival, error)
         text = f"ran in a transaction that failed: {error}"
         self._log.emit("not_recorded", item, logging.ERROR if failure.is_new else DETAIL_LEVEL, text, error=error.__cause__)
@@ -118,7 +141,7 @@ class HistoryFailurePolicy:
             standstill = self.standstill or Standstill(clock, "")
             standstill.cause = f"a handler's transaction keeps failing: {error}"
             self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * MAX_REDELIVERY_DELAY)
-        if not item.claimed or item.attempt > MAX_RERUNS:
+        if not _reruns_in_place(item):
             return (yield from self._disposal.redeliver_uncommitted(item, error, failure.delay))
         return (yield from self._rerun(item, min(MAX_RERUN_DELAY, delay_after_failures(item.attempt)), redeliverable))
 

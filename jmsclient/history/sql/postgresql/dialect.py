@@ -28,6 +28,7 @@ from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS
 
 _OLDEST_VERSION = 11  # has `hashtextextended`
 _SNAPSHOT_LEVELS = ("repeatable read", "serializable")
+_SECONDS_PER_UNIT = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
 _LOCK = "SELECT pg_advisory_xact_lock(hashtextextended(?, 5064))"
 _NOW = "date_part('epoch', clock_timestamp())"
 _COMPLETE = statements.COMPLETE_OWN.format(time=f"{_NOW} + ?")
@@ -106,6 +107,11 @@ class PostgresqlDialect(Dialect[PostgresqlDriver]):
         name = driver.application_name.encode("ascii", "replace").decode()[: 62 - len(label)]  # the setting has at most 63 bytes
         level = driver.begin_handler(["SET LOCAL application_name = ?", SET_SAVEPOINT], (f"{name} {label}".lstrip(),))
         return level in _SNAPSHOT_LEVELS
+
+    def idle_limit(self, driver: PostgresqlDriver) -> float:
+        [(setting,)] = driver.script(["SHOW idle_in_transaction_session_timeout"]).rows  # a query would start the snapshot
+        match = re.fullmatch(r"(\d+)(ms|s|min|h|d)", setting)
+        return int(match[1]) * _SECONDS_PER_UNIT[match[2]] if match else 0.0
 
     def end_handler(self, driver: PostgresqlDriver, commit_within: float, *, resets: bool) -> list[str]:
         return [RELEASE_SAVEPOINT, idle_timeout(commit_within)]

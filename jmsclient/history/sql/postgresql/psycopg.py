@@ -167,6 +167,7 @@ class PsycopgDriver(PostgresqlDriver):
 
     def _tracked(self, steps: Steps) -> Steps:
         """Run one of psycopg's I/O generators, which is resumed with the socket's events."""
+        self.end_pause()
         try:
             wait_event = next(steps)
             while True:
@@ -181,6 +182,7 @@ class PsycopgDriver(PostgresqlDriver):
             raise
         finally:
             self.waiting_since = None
+            self.begin_pause()
 
 
 class _Twin(psycopg.AsyncConnection[Any]):
