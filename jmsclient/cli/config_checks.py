@@ -13,7 +13,7 @@ from typing import Any
 from jmsclient.destination import ReadAheadAllowed, display_name
 from jmsclient.errors import ConfigurationError, importing_extra
 from jmsclient.history import DocumentHistory, open_history
-from jmsclient.jms.read_ahead import decide, inhibited_by_history
+from jmsclient.jms.read_ahead import READ_AHEAD_ADVICE, ReadAheadStatus, decide, inhibited_by_history
 from jmsclient.options import AcknowledgeMode
 from jmsclient.settings import LayeredSettings
 from jmsclient.supervisor.plan import attach_urls
@@ -66,8 +66,13 @@ def read_ahead_rows(worker: Worker, tables: TriggerTables) -> Iterator[dict[str,
             )
             if decision.used and declared["history"] is not None and declared.get("non_persistent", "check") == "check":
                 decision = inhibited_by_history(decision)
-            if decision.needs_opt_in or (allowed is ReadAheadAllowed.YES and not decision.used):
+            is_requested = allowed is ReadAheadAllowed.YES or declared.get("non_persistent") == "read_ahead"
+            if decision.needs_opt_in or (is_requested and not decision.used):
+                # This command does not ask the broker, whose default may turn read ahead on.
+                is_up_to_broker = decision.status is ReadAheadStatus.NO and decision.decided_by == "provider"
                 origin = f"no effect: {decision.reason}"
+                if is_up_to_broker:
+                    origin = f"no effect unless the queue's default (DEFREADA) is YES: {READ_AHEAD_ADVICE}"
                 row = {"setting": "read ahead", "trigger": name, "value": decision.status.name, "from": origin}
                 yield row | {"destination": destination.address}
 

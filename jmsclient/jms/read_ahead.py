@@ -61,6 +61,7 @@ class ReadAheadDecision:
         return logging.INFO if has_policy or has_size or self.status is ReadAheadStatus.INHIBITED else None
 
 
+READ_AHEAD_ADVICE = "to read ahead, add ?readAheadAllowed=YES to the destination's name"
 _DEFAULT_SIZE = ConsumerOptions().read_ahead_messages
 _READ_AHEAD_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
@@ -110,8 +111,10 @@ def _decide_with_queue(allowed: ReadAheadAllowed, assumed: DefaultReadAhead, que
     if allowed is ReadAheadAllowed.YES:
         return _decision(ReadAheadStatus.YES, "destination", f"the destination sets readAheadAllowed=YES, and {fact}")
     if is_unknown:
-        status = ReadAheadStatus.YES if assumed is DefaultReadAhead.YES else ReadAheadStatus.NO
-        return _decision(status, "provider", f"the destination defers to the queue, but {fact}, so {status.name} is assumed")
+        reason = f"the destination defers to the queue, but {fact}"
+        if assumed is DefaultReadAhead.YES:
+            return _decision(ReadAheadStatus.YES, "provider", f"{reason}, so YES is assumed")
+        return _decision(ReadAheadStatus.NO, "provider", f"{reason}, so NO is assumed; {READ_AHEAD_ADVICE}")
     if queue.value is DefaultReadAhead.YES and queue.opt_in is not None and assumed is not DefaultReadAhead.YES:
         reason = (
             f"{fact}, but read ahead loses buffered non-persistent messages in a crash. "
@@ -139,11 +142,11 @@ def _decide_from_settings(allowed: ReadAheadAllowed, default: DefaultReadAhead) 
     if default is DefaultReadAhead.DISABLED:
         return _decision(status.DISABLED, "provider", "the broker's default read ahead (DEFREADA) is DISABLED")
     if allowed is ReadAheadAllowed.YES:
-        return _decision(status.YES, "destination", "the destination sets readAheadAllowed=YES and the broker does not forbid it")
+        return _decision(status.YES, "destination", "the destination sets readAheadAllowed=YES")
     if default is DefaultReadAhead.YES:
         return _decision(status.YES, "provider", "the destination defers to the broker, whose default (DEFREADA) is YES")
     detail = "whose default (DEFREADA) is NO" if default is DefaultReadAhead.NO else "which has no default, so NO applies"
-    return _decision(status.NO, "provider", f"the destination defers to the broker, {detail}")
+    return _decision(status.NO, "provider", f"the destination defers to the broker, {detail}; {READ_AHEAD_ADVICE}")
 
 
 def _find_inhibitor(
@@ -197,7 +200,8 @@ class ReadAhead:
         used = "Read ahead is used" if self._decision.used else f"Read ahead is not used ({self.status.name})"
         if self.status is ReadAheadStatus.BACKLOG:
             used = "Read ahead is used, but the application is not receiving the buffered messages (BACKLOG)"
-        explanation = f"{used}, as the {self._decision.decided_by} decided: {self._decision.reason}."
+        decider = "" if self._decision.used else f", as the {self._decision.decided_by} decided"
+        explanation = f"{used}{decider}: {self._decision.reason}."
         return f"{explanation} {self._intake.read_ahead_note}".rstrip()
 
     @property

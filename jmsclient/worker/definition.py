@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypedDict, Unpack
 
 from jmsclient.clock import Seconds
 from jmsclient.destination import Destination
+from jmsclient.history.commands import Status
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.message import Message
 from jmsclient.options import (
@@ -23,7 +24,10 @@ from jmsclient.options import (
 from jmsclient.transport.url_objects import Url
 from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.spec import HISTORY_TTL
+from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.middleware import Middleware
+
+_Resolution = Status | tuple[Status, *tuple[object, ...]]
 
 
 class TriggerSettings(TypedDict, total=False):
@@ -45,7 +49,7 @@ class TriggerSettings(TypedDict, total=False):
     """With `adopt="unshared"`, whether the subscription leaves out messages that are sent with its client id. Default: False."""
     history: Url | DocumentHistory | None
     """A URL, an open history, or None for no duplicate detection. Default: the worker's."""
-    resolver: Callable[..., Any] | None
+    resolver: Callable[[ResolverRequest], _Resolution | Awaitable[_Resolution]] | None
     """Decides whether a message was processed if the history cannot tell. It takes a `ResolverRequest` and returns a `Status`,
     or a tuple of a status and an explanation."""
     on_error: OnError
@@ -69,7 +73,8 @@ class TriggerSettings(TypedDict, total=False):
     micro_batch: int
     """The number of messages claimed at once per handler. A crash can leave that many In Doubt. Default: 1."""
     retry: Retry | int | None
-    """A `Retry`, or the number of retries after a TransientError, ConnectionError or TimeoutError. Default: none."""
+    """A `Retry`, or the number of retries after a TransientError, ConnectionError or TimeoutError. In the history's transaction,
+    the number also covers PostgreSQL's deadlocks and serialization failures. Default: none."""
     on_retry_failure: OnRetryFailure
     """After the last retry, "throw" (default) applies `on_error`. "suspend" requeues the message as New and suspends the
     trigger until `monitor` returns True or `RunningTrigger.resume` is called."""

@@ -6,8 +6,9 @@ import fakeredis
 import pytest
 import redis
 
-from jmsclient import ConfigurationError, StoreFormatError
+from jmsclient import ConfigurationError, StoreFormatError, Worker
 from jmsclient.history import RedisHistory, open_history
+from jmsclient.testing import Jms
 from tests.support.fork_server import PYTHON
 
 
@@ -36,6 +37,40 @@ def test_redis_client_that_decodes_responses_is_refused(create):
 def test_asyncio_redis_client_is_refused(create):
     with pytest.raises(ConfigurationError, match=r"asyncio client; give it a redis\.Redis"):
         RedisHistory(create())
+
+
+@pytest.mark.parametrize(
+    "client", ["redis://:secret@history.invalid", redis.ConnectionPool(host="history.invalid")], ids=["url", "pool"]
+)
+def test_redis_history_without_a_client_names_the_remedy(client):
+    with pytest.raises(
+        ConfigurationError, match=r"^RedisHistory\(<\w+>\): expected a redis.Redis; for a URL, use open_history\(url\)$"
+    ):
+        RedisHistory(client)
+
+
+def test_redis_client_in_place_of_a_history_or_url_names_the_remedy():
+    with Jms() as jms, fakeredis.FakeRedis() as client:
+        for call in (
+            lambda: Worker(history=client),
+            lambda: Worker().trigger("orders", history=client),
+            lambda: open_history(client),
+            lambda: RedisHistory.from_url(client),
+            lambda: jms.run(Worker(), history=client),
+            lambda: jms.isolate(Worker(), history=client),
+        ):
+            with pytest.raises(ConfigurationError, match=r"RedisHistory\(client\)"):
+                call()
+
+
+def test_fixture_takes_a_url_as_the_history_but_not_as_the_outbox():
+    worker = Worker()
+    worker.trigger("orders")(lambda: None)
+    with Jms() as jms:
+        with pytest.raises(ConfigurationError, match=r"expected Outbox\("):
+            jms.run(worker, outbox="sqlite:outbox.db")
+        jms.run(worker, history="memory:")
+        assert worker.running
 
 
 def errors_without(package, source):

@@ -28,7 +28,8 @@ YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
     ("queue", "settings", "trigger", "status", "expected_text", "level"),
     [
         (Q, {}, {}, "NO", "has no default", logging.DEBUG),
-        (READ_AHEAD_QUEUE, {}, {}, "YES", "readAheadAllowed=YES", logging.INFO),
+        (Q, {"history": "memory:"}, {"non_persistent": "read_ahead"}, "NO", "add ?readAheadAllowed=YES", logging.INFO),
+        (READ_AHEAD_QUEUE, {}, {}, "YES", "Read ahead is used: the destination sets readAheadAllowed=YES.", logging.INFO),
         (Q, {"options": YES}, {}, "YES", "whose default (DEFREADA) is YES", logging.INFO),
         (READ_AHEAD_QUEUE, {"history": "memory:"}, {}, "INHIBITED", 'add non_persistent="read_ahead"', logging.WARNING),
         (Q, {"history": "memory:", "options": YES}, {}, "INHIBITED", "the history decided", logging.WARNING),

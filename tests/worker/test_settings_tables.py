@@ -24,6 +24,7 @@ from jmsclient import (
 )
 from jmsclient.cli.main import main
 from jmsclient.testing import Jms
+from jmsclient.worker.trigger_tables import TriggerTables
 
 
 @pytest.fixture(autouse=True)
@@ -238,6 +239,21 @@ def test_config_shows_why_the_read_ahead_flag_has_no_effect(configure, capsys, t
     assert [(row["value"], reason in row["from"]) for row in rows] == ([("INHIBITED", True)] if reason else [])
     main(["config"])
     assert ("has no effect" in capsys.readouterr().err) == bool(reason)
+
+
+def test_config_shows_that_a_read_ahead_trigger_lacks_the_flag(configure, capsys):
+    configure("history = 'memory:'\ntriggers.prices.non_persistent = 'read_ahead'")
+    Path("prices_app.py").write_text(PRICES_APP)
+    main(["config", "prices_app:worker", "--format", "json"])
+    [row] = [row for row in map(json.loads, capsys.readouterr().out.splitlines()) if row["setting"] == "read ahead"]
+    assert "add ?readAheadAllowed=YES" in row["from"]
+
+
+@pytest.mark.parametrize("key", ["triggers.a.read_ahead", "triggers.a.readAheadAllowed", "destinations.a.read_ahead"])
+def test_unknown_read_ahead_setting_names_the_flag(configure, key):
+    configure(f"{key} = true")
+    with pytest.raises(ConfigurationError, match="readAheadAllowed=YES"):
+        TriggerTables()
 
 
 def was_booked(request):

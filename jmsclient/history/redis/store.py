@@ -66,6 +66,7 @@ from jmsclient.history.redis.servers import (
 from jmsclient.history.redis.size import GrowthCheck, SizeSurvey
 from jmsclient.history.redis.url import ConfirmPolicy, parse_address
 from jmsclient.history.size import HistorySize
+from jmsclient.transport.url_objects import url_text
 
 MARK_REFRESH_INTERVAL = 4.0
 MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
@@ -90,7 +91,7 @@ class RedisHistory(PagedHistory):
         operation_timeout: The client's time limit in seconds. The history uses it only to limit the wait for confirmations.
 
     Raises:
-        ConfigurationError: The client decodes responses or is a cluster client, or the namespace is invalid.
+        ConfigurationError: The client is a URL or a cluster client, or it decodes responses, or the namespace is invalid.
     """
 
     durable = True
@@ -107,6 +108,10 @@ class RedisHistory(PagedHistory):
         operation_timeout: Duration = OPERATION_TIMEOUT,
     ) -> None:
         namespace = self._set_namespace(namespace)
+        if isinstance(url_text(client), str | bytes | redis.ConnectionPool | redis.Sentinel | PagedHistory):
+            raise ConfigurationError(
+                f"RedisHistory(<{type(client).__name__}>): expected a redis.Redis; for a URL, use open_history(url)"
+            )
         if isinstance(client, redis.asyncio.Redis | redis.asyncio.RedisCluster):
             raise ConfigurationError("RedisHistory does not take an asyncio client; give it a redis.Redis, even for async handlers")
         if isinstance(client, redis.RedisCluster):
@@ -133,6 +138,9 @@ class RedisHistory(PagedHistory):
     @classmethod
     def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> RedisHistory:
         """Create a history for a Redis URL. It connects at first use. Raises ConfigurationError, without secrets."""
+        given: object = url
+        if not isinstance(given, str):
+            raise ConfigurationError(f"from_url(<{type(given).__name__}>): expected a str; for a client, use RedisHistory(client)")
         address = parse_address(url, to_seconds(operation_timeout))
         return cls(
             open_servers(address),

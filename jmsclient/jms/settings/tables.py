@@ -49,6 +49,17 @@ def in_test() -> bool:
     return bool(os.environ.get(TEST_CONFIG_VARIABLE))
 
 
+def read_ahead_hint(key: str) -> str | None:
+    """Return where read ahead is configured, if an unknown setting's name suggests that it is meant."""
+    name = _normalize_key(key)
+    if "readahead" not in name and name != "closepolicy":
+        return None
+    return (
+        'read ahead is set on the destination, as in "prices?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"; '
+        "the table [destinations.NAME] takes these flags too, and read_ahead_messages"
+    )
+
+
 def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mapping[str, str]) -> list[TableValue]:
     """Return a section's values, lowest precedence first. Raises ConfigurationError for an unknown key or an invalid value."""
     keys = {_normalize_key(key): key for key in parsers} | {_normalize_key(alias): key for alias, key in aliases.items()}
@@ -58,6 +69,8 @@ def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mappi
             if (key := keys.get(_normalize_key(raw_key))) is None:
                 similar = get_close_matches(_normalize_key(raw_key), keys, 1)
                 hint = f"did you mean {keys[similar[0]]}?" if similar else f"expected one of {', '.join(parsers)}"
+                if section == "triggers" or _normalize_key(raw_key) == "readahead":
+                    hint = read_ahead_hint(raw_key) or hint
                 if "." in raw_key and _normalize_key(raw_key.rpartition(".")[2]) in keys:
                     hint = f'quote a name that contains a dot: [{section}."{pattern}.{raw_key.rpartition(".")[0]}"]'
                 raise ConfigurationError(f"{origin}: there is no setting {raw_key!r}; {hint}")
