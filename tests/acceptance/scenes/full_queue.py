@@ -102,6 +102,7 @@ def full_queue_and_a_lost_connection_need_no_decision(stage):
         wait_until(lambda: (wait := trigger.standstills["send"]) and wait.seconds > 1 and trigger.counters["completed"], TIMEOUT)
         network.cut()
         expect_lines(stage, queue)
+        stage.wait_for_returns()
     expect("parked", stage.parked(), [])
 
 

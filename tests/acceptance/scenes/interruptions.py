@@ -247,6 +247,7 @@ def lost_connection_loses_and_repeats_no_output(stage, transacted=False):
         lose_connection(stage)
         is_cut.set()
         expect("output", sorted(stage.texts(stage.output, 6)), numbers(6))
+        stage.wait_for_returns()  # the worker must drop the message that it could not acknowledge
     if not transacted:  # a transaction that was rolled back runs again
         expect("runs", sorted(runs), numbers(6))
     expect("parked", stage.parked(), [])

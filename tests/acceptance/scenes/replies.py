@@ -2,11 +2,19 @@
 
 from jmsclient import Delivery, connect
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import TIMEOUT, expect
+from tests.acceptance.stage import TIMEOUT, expect, needing_right
 
 
 def quote(article: str, delivery: Delivery):
     delivery.reply(f"price of {article}")
+
+
+def require_temporary_replies(stage):
+    queue = stage.temporary_queue(stage.connection)
+    with needing_right("use a temporary queue"):
+        stage.send("test", to=queue, persistent=False)
+        stage.receive(queue, 1)
+        queue.delete()
 
 
 @scene
@@ -19,7 +27,7 @@ def reply_on_a_named_queue_has_the_id_of_its_request(stage):
 
 @scene
 def request_gets_its_reply_on_a_temporary_queue(stage):
-    stage.temporary_queue(stage.connection).delete()
+    require_temporary_replies(stage)
     with stage.worker(quote):
         for article in ("tea", "coffee"):
             expect("reply", stage.connection.request(stage.source, article, timeout=TIMEOUT).text, f"price of {article}")
@@ -29,6 +37,7 @@ def request_gets_its_reply_on_a_temporary_queue(stage):
 @scene
 def late_reply_does_not_hold_up_the_next_request(stage, **settings):
     """One requester leaves before its first reply. The other leaves after it, when the worker has a producer for its queue."""
+    require_temporary_replies(stage)
     runs = []
 
     def quote_late(article: str, delivery: Delivery):
@@ -50,6 +59,7 @@ def late_reply_does_not_hold_up_the_next_request(stage, **settings):
         stage.send("coffee", reply_to=stage.output)
         expect("reply after a late one", stage.texts(stage.output, 1), ["price of coffee"])
         expect("reply to a new requester", stage.connection.request(stage.source, "milk", timeout=TIMEOUT).text, "price of milk")
+        stage.wait_for_returns()
     kept = {*stage.parked(), *(dead.text for dead in stage.drain(stage.failed))}
     if len(kept) + stage.events.count("reply_dropped") >= 2:  # the broker refused both replies
         stage.record_strays()

@@ -40,6 +40,7 @@ def refused_send_affects_only_its_own_message(stage, **settings):
         expect("output", stage.texts(stage.output, 2), ["before", "after"])
         # If the provider refuses only at the commit, the message is redelivered, and may fail after its successor has run.
         wait_until(lambda: kept() or "reply_dropped" in stage.events, TIMEOUT, message="The refused message was not set aside.")
+        stage.wait_for_returns()
     expect("parked or dead-lettered", kept(), [] if "reply_dropped" in stage.events else ["refused"])
     expect("lost connections", stage.events.count("link_lost"), 0)
 
@@ -55,6 +56,7 @@ def transacted_session_sends_only_on_commit(stage):
         stage.send("bad", *numbers(5))
         expect("output", stage.texts(stage.output, 5), numbers(5))
         expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
+        stage.wait_for_returns()  # a Java client's rollback returns the failed message, which the worker then drops
 
 
 @scene

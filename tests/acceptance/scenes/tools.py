@@ -12,9 +12,9 @@ def depth_is_reported_without_consuming(stage):
     capabilities = stage.connection.capabilities
     if not (capabilities.administration or (capabilities.depth_inquiry and capabilities.browse)):
         raise NotApplicable("queue depth")
+    stage.send(*numbers(12))
     with needing_right("read a queue's depth"):
         stage.connection.administration.statistics(stage.source)
-    stage.send(*numbers(12))
 
     def depth():
         return json.loads(stage.cli("destinations", "stats", stage.source, "--format=json").splitlines()[-1])["messages_current"]
