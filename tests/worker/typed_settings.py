@@ -1,4 +1,4 @@
-"""Resolvers that mypy must accept or refuse in `make check`. It reports an `ignore` comment that has no error to hide."""
+"""Resolvers that mypy must accept or refuse. It reports an `ignore` comment that has no error to hide."""
 
 from functools import cache, partial
 from typing import Any

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 SETTING = "idle_in_transaction_session_timeout"
 RETRY = Retry(2, first=0.001)
 RERUNS = 4
-ENGINES = [("psycopg", False), ("psycopg", True), ("asyncpg", True)]
+ENGINES = [("psycopg", False), ("psycopg2", False), ("psycopg", True), ("asyncpg", True)]
 TABLES = """
     CREATE TABLE bookings (name text PRIMARY KEY, error text);
     CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE USING ERRCODE = NEW.error; END';
