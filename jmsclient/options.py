@@ -251,7 +251,7 @@ class TriggerOptions:
     operation_timeout: Seconds = 2.0
     """The time limit of a history call in seconds, if the history is given as a URL."""
     resolver_timeout: Seconds = 30.0
-    """The time limit of a resolver call in seconds."""
+    """The time limit of a resolver call in seconds. Time during which the event loop is blocked counts."""
     in_progress_delay: Seconds = 5.0
     """The maximum number of seconds before a duplicate of a message that is being handled is checked again."""
     monitor_interval: Seconds = 60.0
