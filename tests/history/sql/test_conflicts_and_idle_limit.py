@@ -199,7 +199,7 @@ def test_conflicting_batch_splits_before_any_retry(bank):
 
 
 @pytest.mark.rule("TR-49")
-@pytest.mark.parametrize(("driver", "is_async"), [("psycopg", False), ("asyncpg", True)])
+@pytest.mark.parametrize(("driver", "is_async"), ENGINES)
 def test_handler_that_always_outlasts_the_idle_limit_is_dead_lettered(bank, caplog, monkeypatch, driver, is_async):
     process = sqlalchemy.text("SELECT pg_backend_pid()")
 
