@@ -443,7 +443,8 @@ class Receiver(ABC):
         The core calls this when an ordered trigger stops, and requests no more messages afterwards.
 
         Returns:
-            Whether releases are deferred. The core then closes the receiver as soon as the trigger's calls have ended.
+            Whether releases are deferred. The core then closes the receiver as soon as the trigger's calls or its grace period have
+            ended, and that close must requeue all unsettled messages.
         """
         return False
 

@@ -8,6 +8,7 @@ import pytest
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp import session
+from jmsclient_amqp.products import profiles
 
 NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": False}
 
@@ -32,3 +33,9 @@ def test_session_chooses_receiver(quirks, queue_type, spec, expected, monkeypatc
     monkeypatch.setattr(expected, "__init__", lambda *arguments: None)
     monkeypatch.setattr(expected, "open", lambda *arguments: None)
     assert type(amqp_session.open_receiver(ReceiverSpec(destination=Queue("orders"), **spec), None, None)) is expected
+
+
+@pytest.mark.parametrize(("product", "defers"), [(profiles.ARTEMIS, True), (profiles.BROKER_J, False), (profiles.GENERIC, False)])
+def test_only_artemis_leaves_releases_to_the_detach(product, defers):
+    receiver = session.AmqpReceiver(Mock(product=product), Mock(), ReceiverSpec(destination=Queue("orders")), None)
+    assert receiver.defer_releases() is defers

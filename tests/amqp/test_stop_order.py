@@ -90,13 +90,37 @@ def test_trigger_does_not_wait_for_a_slower_one(artemis, connection):
 
 
 @pytest.mark.parametrize(
-    "end", [lambda orders: orders.worker.stop(0), lambda orders: orders.trigger.disable(0)], ids=["stop", "disable"]
+    "end", [lambda orders: orders.worker.request_stop(0), lambda orders: orders.trigger.disable(0)], ids=["stop", "disable"]
 )
-def test_unstarted_messages_return_uncounted_after_the_grace_period(artemis, connection, end):
-    orders = Orders(connection, Worker(artemis.url))
+@pytest.mark.parametrize("transacted", [False, True])
+def test_unstarted_messages_return_uncounted_after_the_grace_period(artemis, connection, end, transacted):
+    orders = Orders(connection, Worker(artemis.url), transacted=transacted)
     with orders.worker:
         orders.wait_for_buffer()
         end(orders)
         received = orders.receive(COUNT)
         orders.gate.set()
     assert sorted(received) == [(0, 2), *UNSTARTED]
+
+
+def test_transaction_that_outlasts_the_grace_period_sends_nothing(artemis, connection):
+    source, output = artemis.strict_queue(), artemis.strict_queue()
+    worker, started, gate, threads = Worker(artemis.url), threading.Event(), threading.Event(), []
+
+    @worker.trigger(source, transacted=True)
+    def book(order: str, delivery: Delivery):
+        delivery.send(output, order)
+        threads.append(threading.current_thread())
+        started.set()
+        gate.wait(2 * TIMEOUT)
+
+    connection.send(source, "17")
+    session = connection.create_session()
+    with worker:
+        assert started.wait(TIMEOUT)
+        worker.request_stop(0)
+        assert session.create_consumer(source).receive(TIMEOUT).text == "17"
+        gate.set()
+        threads[0].join(TIMEOUT)
+    connection.send(output, "end")
+    assert session.create_consumer(output).receive(TIMEOUT).text == "end"

@@ -108,3 +108,14 @@ def test_receiver_closes_when_its_own_calls_have_ended(backend, calls):
         assert ("close", "reports") not in calls
         gate.set()
     assert calls.count(("close", "orders")) == calls.count(("close", "reports")) == 1
+
+
+def test_stop_without_a_grace_period_defers_its_releases(backend, calls):
+    worker = Worker(backend.url)
+
+    @worker.trigger(Q)
+    def book(order: str): ...
+
+    worker.start()
+    worker.stop(0)
+    assert (calls[0], calls[-1]) == (("defer", "orders"), ("close", "orders"))
