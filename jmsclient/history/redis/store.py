@@ -138,10 +138,10 @@ class RedisHistory(PagedHistory):
     @classmethod
     def from_url(cls, url: str, *, namespace: str | None = None, operation_timeout: Duration = OPERATION_TIMEOUT) -> RedisHistory:
         """Create a history for a Redis URL. It connects at first use. Raises ConfigurationError, without secrets."""
-        given: object = url
+        given: object = url_text(url)
         if not isinstance(given, str):
             raise ConfigurationError(f"from_url(<{type(given).__name__}>): expected a str; for a client, use RedisHistory(client)")
-        address = parse_address(url, to_seconds(operation_timeout))
+        address = parse_address(given, to_seconds(operation_timeout))
         return cls(
             open_servers(address),
             namespace=namespace,
