@@ -3,20 +3,17 @@
 import os
 import subprocess
 import sys
-import uuid
 
 import pytest
 
 from jmsclient import ConfigurationError, connect
 from jmsclient.history import open_history
-from jmsclient.history.entries import Claim
-from jmsclient.history.tokens import new_token
 from tests.acceptance.__main__ import report
 from tests.acceptance.runner import FAILED, PASSED, ROOT, Result, Runner
 from tests.acceptance.target import Target
 from tests.support.brokers.artemis import VISITOR
 from tests.support.servers.redis import RedisServer
-from tests.support.waiting import TIMEOUT, wait_until
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.slow
 QUEUES = ("A", "B", "C")
@@ -120,28 +117,16 @@ def test_unsuitable_argument_is_refused(url, tmp_path, argument, error):
     assert error in result.stderr
 
 
-def use_for_a_second(history_url):
-    """Use a new history until it is no longer cautious about entries that last one second. It stays cautious about the others."""
-
-    def is_cautious():
-        claim = Claim(trigger="earlier", id=uuid.uuid4().hex, source="uuid", token=new_token(), lease=1, history_ttl=1)
-        return history.exchange([claim])[0].cautious
-
-    with open_history(history_url, namespace="earlier") as history:
-        wait_until(lambda: not is_cautious())
-
-
 @pytest.mark.real
 def test_new_redis_gets_a_namespace_per_scene_and_keeps_no_parked_message(url, tmp_path, request):
     server = RedisServer(tmp_path)
     request.addfinalizer(server.stop)
-    use_for_a_second(server.url)
     arguments = ("QUEUES=A,B,C", "TOPIC=T", f"HISTORY={server.url}", "SCENES=batch wait,subscription survives")
     result = make_acceptance(tmp_path, f"URL={url}", *arguments)
     assert "2 passed, 0 failed" in result.stdout, result.stdout + result.stderr
     prefix = result.stdout.split()[-1].rstrip(".")
     with open_history(server.url) as history:
-        namespaces = set(history.namespaces()) - {"earlier"}
+        namespaces = history.namespaces()
     assert [name.startswith(prefix) for name in namespaces] == [True, True]
     for name in namespaces:
         with open_history(server.url, namespace=name) as history:

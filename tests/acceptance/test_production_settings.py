@@ -1,14 +1,20 @@
-"""The suite blames neither a redelivery delay nor a refused right, and excuses no loss."""
+"""The suite blames no redelivery delay, refused right or new history, and excuses no loss."""
+
+import uuid
 
 import pytest
 
-from jmsclient import ConfigurationError, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, connect
+from jmsclient.history.entries import Claim
+from jmsclient.history.tokens import new_token
 from tests.acceptance import redelivery
 from tests.acceptance.runner import NOT_APPLICABLE, PASSED, Runner
 from tests.acceptance.scene_process import check_drained
 from tests.acceptance.stage import Stage, needing_right
 from tests.acceptance.target import Target
 from tests.support.brokers.artemis import UNBROWSABLE
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import TIMEOUT, wait_until
 
 QUEUES = ("A", "B", "C")
 
@@ -38,6 +44,32 @@ def test_scenes_wait_for_the_delay_and_name_a_refused_right(artemis, tmp_path):
     with Runner(Target(url=artemis.as_application(artemis.url), queues=queues, topic=f"topic:///{topic}"), tmp_path) as runner:
         assert {scene: runner.run(scene)[:2] for scene in expected} == expected
     assert runner.clean_up_errors == {}
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_redelivered_message_runs_on_a_redis_that_is_a_second_old(tmp_path, request):
+    server = RedisServer(tmp_path)
+    request.addfinalizer(server.stop)
+    stage = Stage(Target(url=f"embedded:?store={tmp_path}/broker.db", queues=QUEUES, history_url=server.url), tmp_path)
+    request.addfinalizer(stage.disconnect)
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+
+    def is_a_second_old():
+        claim = Claim(trigger="earlier", id=uuid.uuid4().hex, source="uuid", token=new_token(), lease=1, history_ttl=1)
+        return not history.exchange([claim])[0].cautious
+
+    with stage.history() as history:
+        wait_until(is_a_second_old)
+    stage.send("returned")
+    with stage.connection.create_session(AcknowledgeMode.CLIENT) as session:
+        session.create_consumer(stage.source).receive(TIMEOUT)
+    with stage.worker(book):
+        wait_until(lambda: runs or stage.parked())
+    assert runs == ["returned"]
 
 
 def test_ordinary_queues_have_no_delay(new_stage):
