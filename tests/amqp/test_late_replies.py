@@ -65,6 +65,33 @@ def test_reply_to_a_temporary_queue_that_has_gone_is_dropped(request, name, emit
 
 
 @real
+def test_open_sender_recognises_that_artemis_has_deleted_its_queue(artemis, name):
+    answers = artemis.strict_queue()
+    with connect(artemis.url) as connection, service(artemis.url, name) as worker:
+        connection.send(name, "tea", reply_to=answers)
+        wait_until(lambda: worker.triggers[name].counters["completed"])
+        connection.administration.delete_destination(answers)
+        connection.send(name, "tea", reply_to=answers)
+        letter = connection.create_session().create_consumer(f"{name}.errors").receive(TIMEOUT)
+    assert letter.properties[REASON] == "handler_failed"
+
+
+@real
+@pytest.mark.parametrize("transacted", [False, True])
+def test_open_sender_drops_a_late_reply_if_artemis_creates_no_queues(artemis, name, emitted, transacted):
+    with connect(artemis.url) as connection, service(artemis.url, name, transacted=transacted) as worker:
+        trigger, answers = worker.triggers[name], connection.create_session().create_temporary_queue()
+        settings = '{"autoCreateAddresses": false, "autoCreateQueues": false}'
+        connection.administration._control.call("broker", "addAddressSettings", answers.name, settings)
+        connection.send(name, "tea", reply_to=answers)
+        wait_until(lambda: trigger.counters["completed"])
+        answers.delete()
+        connection.send(name, "tea", reply_to=answers)
+        wait_until(lambda: trigger.counters["completed"] == 2)
+    assert 1 <= len(texts(emitted, "reply_dropped")) <= 1 + transacted
+
+
+@real
 def test_reply_to_another_missing_queue_is_refused_and_its_dead_letter_declares_nothing(rabbitmq42_url, name):
     import pika
 
