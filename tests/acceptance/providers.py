@@ -33,7 +33,7 @@ IN_EVERY_CI_RUN = ("embedded", "core", "openwire", "cluster")
 
 _RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
 _FORBIDDEN = "forbidden.Q"
-_ON_ARTEMIS = {"forbidden": _FORBIDDEN, "expiry": "ExpiryQueue"}
+_ON_ARTEMIS = {"forbidden": _FORBIDDEN, "missing": f"{STRICT}missing", "expiry": "ExpiryQueue"}
 _ON_CLASSIC = {"expiry": "ActiveMQ.DLQ"}
 # The other clients cannot tell such a queue from a plain one. Over AMQP, a sender's credit lets it overfill a small queue.
 _THROUGH_CORE = {kind: f"q.{kind}" for kind in ("exclusive", "limited", "purged", "waiting", "rebalancing")} | {

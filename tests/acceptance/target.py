@@ -20,6 +20,7 @@ SPECIAL_QUEUES = {
     "rebalancing": "a queue that rebalances its groups",
     "small": "a small queue that blocks its senders",
     "forbidden": "a queue that refuses every send",
+    "missing": "the name of a queue that the broker does not create",
     "expiry": "the broker's expiry queue",
 }
 """The kinds of queue that only an administrator can set up."""
@@ -49,7 +50,8 @@ class Target:
     @property
     def own_queues(self):
         """The queues that must be empty at the start, and that a clean-up empties."""
-        return [*self.queues, *(name for kind, name in self.special_queues.items() if kind not in ("forbidden", "expiry"))]
+        special = (name for kind, name in self.special_queues.items() if kind not in ("forbidden", "missing", "expiry"))
+        return [*self.queues, *special]
 
     def check(self):
         """Check the URL and the names, without connecting. Raises JmsClientError."""

@@ -45,6 +45,21 @@ def refused_send_affects_only_its_own_message(stage, **settings):
     expect("lost connections", stage.events.count("link_lost"), 0)
 
 
+@also_transacted
+@scene
+def send_to_a_missing_queue_fails_only_its_own_message(stage, **settings):
+    missing = stage.special_queue("missing")
+
+    def route(order: str, delivery: Delivery):
+        delivery.send(missing if order == "refused" else stage.output, order)
+
+    worker = stage.worker(route, **settings)
+    stage.send("before", "refused", "after")
+    with worker:
+        expect("output", stage.texts(stage.output, 2), ["before", "after"])
+        expect("dead letters", stage.texts(stage.failed, 1), ["refused"])
+
+
 @scene
 def transacted_session_sends_only_on_commit(stage):
     def book(order: str, transaction: Session):
