@@ -22,8 +22,8 @@ from jmsclient_amqp.administration.sent_ids import listed_id, sent_id
 
 ADDRESS: Final = "activemq.management"
 REQUIRED_PERMISSIONS: Final = (
-    f"to administer Artemis, a user needs `manage` and `send` on {ADDRESS}, and permission to create temporary "
-    "queues (`createNonDurableQueue`, `createAddress`, `consume`)"
+    f"to administer Artemis, a user needs `manage` and `send` on {ADDRESS}, and permission to use temporary "
+    "queues (`createNonDurableQueue`, `createAddress`, `send`, `consume`)"
 )
 MAX_IDS_PER_FILTER: Final = 200
 """The maximum number of ids in one filter. Each filter costs a scan of the queue, and must fit into one request."""
