@@ -33,6 +33,13 @@ def copy_of(uuid: str, body: str = "copy") -> Message:
     return Message(body, properties={"uuid": uuid})
 
 
+def advance_while_held(trigger, clock, seconds):
+    parts = trigger.pipeline._parts
+    wait_until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
+    clock.advance(seconds)
+    parts.waker.wake()  # a wait that began just after the advance would never time out
+
+
 @pytest.fixture
 def history(clock: ManualClock) -> DocumentHistory:
     return MemoryHistory(clock=clock)
@@ -144,25 +151,18 @@ def test_deferred_message_is_released_after_half_of_the_brokers_hold_limit(
 
     with worker:
         trigger = worker.triggers[Q]
-        parts = trigger.pipeline._parts
-
-        def advance_while_held(seconds: float) -> None:
-            wait_until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
-            clock.advance(seconds)
-            parts.waker.wake()  # a wait that began just after the advance would never time out
-
         limited_backend.deliver(Q, copy_of("1"))
         for seen in (1, 2):
             wait_until(lambda seen=seen: trigger.counters["in_progress"] == seen)
             assert limited_backend.settlements == []
-            advance_while_held(5.0)  # TR-35
+            advance_while_held(trigger, clock, 5.0)  # TR-35
         wait_until(lambda: len(limited_backend.settlements) == 1)
         wait_until(lambda: trigger.counters["in_progress"] == 3)  # the message was redelivered and deferred again
         assert [event.fields["released"] for event in named(events, "hold_limit")] == [1]
-        advance_while_held(5.0)
+        advance_while_held(trigger, clock, 5.0)
         wait_until(lambda: trigger.counters["in_progress"] == 4)
         history.complete(Q, "1", source="uuid", token=claim.token)
-        advance_while_held(5.0)
+        advance_while_held(trigger, clock, 5.0)
         wait_until(lambda: trigger.counters["duplicate"] == 1)
         wait_until(lambda: not limited_backend.unsettled(Q))
     assert verbs(limited_backend) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
@@ -194,16 +194,15 @@ def test_time_in_the_buffer_counts_towards_the_hold_limit_and_messages_stay_in_o
         clock.advance(8.0)
         proceed.set()
         wait_until(lambda: trigger.counters["in_progress"] == 1 and limited_backend.settlements)
-        wait_until(lambda: clock.waiters >= 1)
-        clock.advance(1.9)
+        advance_while_held(trigger, clock, 1.9)
         wait_until(lambda: trigger.pipeline._time_until_due() is not None)
         assert verbs(limited_backend) == [Verb.ACCEPT]
-        clock.advance(0.1)
+        advance_while_held(trigger, clock, 0.1)
         wait_until(lambda: trigger.counters["in_progress"] == 2)
         assert verbs(limited_backend)[1:] == [Verb.RELEASE] * 3  # the messages behind the deferred message are released with it
         assert ran == [("a", 1)]
         history.complete(Q, "2", source="uuid", token=claim.token)
-        clock.advance(5.0)
+        advance_while_held(trigger, clock, 5.0)
         wait_until(lambda: trigger.counters["completed"] == 3)
         wait_until(lambda: not limited_backend.unsettled(Q))
     assert ran == [("a", 1), ("c", 1), ("d", 1)]
