@@ -16,6 +16,7 @@ from jmsclient.history import open_history
 from jmsclient.history.entries import Claim, Command, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
+from tests.support.trigger.deferred import advance_while_held
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -260,8 +261,8 @@ def test_message_claimed_by_the_same_trigger_is_rechecked_once_and_then_deferred
         wait_until(lambda: trigger.counters["completed"] == 4)
         wait_until(lambda: len(trigger.pipeline._parts.deferred) == 1)
         assert trigger.counters["in_progress"] == 2
-        clock.advance(5.0)
+        advance_while_held(trigger, clock, 5.0)
         wait_until(lambda: trigger.counters["in_progress"] == 3)
-        clock.advance(2.0)
+        advance_while_held(trigger, clock, 2.0)
         wait_until(lambda: trigger.counters["in_doubt"] == 1)
     assert ran == ["other"] * 4

@@ -23,6 +23,7 @@ from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import named, verbs
+from tests.support.trigger.deferred import advance_while_held
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -31,13 +32,6 @@ WithManualClock = Callable[[Worker], Worker]
 
 def copy_of(uuid: str, body: str = "copy") -> Message:
     return Message(body, properties={"uuid": uuid})
-
-
-def advance_while_held(trigger, clock, seconds):
-    parts = trigger.pipeline._parts
-    wait_until(lambda: len(parts.deferred) == 1)  # the counter rises before the message's timer is set
-    clock.advance(seconds)
-    parts.waker.wake()  # a wait that began just after the advance would never time out
 
 
 @pytest.fixture

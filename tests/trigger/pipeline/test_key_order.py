@@ -29,6 +29,7 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
 from tests.support.random_cases import tries
+from tests.support.trigger.deferred import advance_while_held
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -214,13 +215,11 @@ def test_message_running_on_another_worker_blocks_the_messages_ordered_after_it(
         backend.deliver(Q, [order("a0"), order("a1"), order("b0")])
         wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
         wait_until(lambda: ran.done == passed)
-        wait_until(lambda: clock.waiters)
-        clock.advance(5.0)
+        advance_while_held(worker.triggers[Q], clock, 5.0)
         wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
         assert ran.done == passed
         history.complete(Q, "a0", source="uuid", token=claim.token)
-        wait_until(lambda: clock.waiters)  # the counter rises before the next check is scheduled
-        clock.advance(5.0)
+        advance_while_held(worker.triggers[Q], clock, 5.0)
         wait_until(lambda: len(backend.settlements) == 3)
     warnings = [event for event in events if event.name == "order_waits"]
     assert len(warnings) == (0 if "ordered" in settings else 1)  # emitted once per message, however often the message is checked

@@ -26,6 +26,7 @@ from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.worker.worker import config_of
 from tests.support.recorded import named, verbs
+from tests.support.trigger.deferred import advance_while_held
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
@@ -363,7 +364,9 @@ def test_message_resolved_by_two_workers_runs_at_most_once(
             wait_until(lambda: total("in_progress") == 1 and attempts == [2])
         proceed.set()
         wait_until(lambda: total("completed") + total("duplicate") >= 1)
-        clock.advance(5.0)
+        for worker in workers:
+            if worker.triggers["book"].counters["in_progress"]:
+                advance_while_held(worker.triggers["book"], clock, 5.0)
         wait_until(lambda: len(backend.settlements) == 2)
         assert (total("resolver_calls"), total("abandoned"), total("lease_lost")) == (2, 2, 0)
     assert attempts == [2] * (answer is Status.NEW)
