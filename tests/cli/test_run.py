@@ -53,7 +53,8 @@ def test_readme_worker_books_each_order_once_and_shows_a_price(jmsclient: Comman
     jmsclient.write("app.py", readme_worker())
     for number in (17, 18, 17):
         send(jmsclient, json.dumps({"id": number}))
-    running = jmsclient.start("run", "app:worker", "--url", STORE)
+    # An unbuffered `print` writes its newline separately, so a log line could come before it.
+    running = jmsclient.start("run", "app:worker", "--url", STORE, PYTHONUNBUFFERED="")
     running.wait_for("was processed before")
     running.wait_for("booking order", times=2)
     result = jmsclient("send", "prices", "450", "--non-persistent", "--url", STORE)

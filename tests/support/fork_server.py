@@ -127,8 +127,8 @@ def _run_program(arguments: list[str], folder: str, environment: dict[str, str],
         os.dup2(opened, number)
         os.close(opened)
     sys.stdin = os.fdopen(0, encoding="utf-8", closefd=False)
-    if environment.get("PYTHONUNBUFFERED"):
-        sys.stdout = io.TextIOWrapper(io.FileIO(1, "w", closefd=False), encoding="utf-8", write_through=True)
+    if (unbuffered := environment.get("PYTHONUNBUFFERED")) is not None:
+        sys.stdout = io.TextIOWrapper(io.FileIO(1, "w", closefd=False), encoding="utf-8", write_through=bool(unbuffered))
     match arguments:
         case ["-c", text, *_]:
             sys.argv, sys.path[0], file = arguments[1:], "", "<string>"
