@@ -144,7 +144,7 @@ def _server_target(server):
 
 def _restricted_target(server):
     topic = f"{STRICT}topic"
-    with connect(server.amqp_url) as connection:
+    with connect(server.administrator_url) as connection:
         connection.administration.create_topic(topic)
     target = _server_target(server)
     return replace(

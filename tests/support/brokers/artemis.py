@@ -134,7 +134,7 @@ class Artemis(Broker):
         return f"amqps:{login}:{self.tls_port}?ca_file={self.certificates / 'ca.pem'}"
 
     @property
-    def amqp_url(self) -> str:
+    def administrator_url(self) -> str:
         """The administrator's URL over AMQP, even if a subclass uses another client."""
         return super().url
 
@@ -145,7 +145,7 @@ class Artemis(Broker):
     def strict_queue(self, prefix: str = STRICT, **settings: float) -> str:
         """Create a queue with production settings, and return its name. `settings` are those of `create_queue`."""
         name = f"{prefix}{secrets.token_hex(6)}"
-        with connect(self.amqp_url) as connection:
+        with connect(self.administrator_url) as connection:
             connection.administration.create_queue(name, **settings)
         return name
 
