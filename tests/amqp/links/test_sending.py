@@ -8,17 +8,18 @@ from typing import Any
 
 import pytest
 
-from jmsclient.errors import ResourceAllocationError, SendError
+from jmsclient.errors import InvalidDestinationError, ResourceAllocationError, SendError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Sender
 from jmsclient_amqp.links import sender as sending
-from jmsclient_amqp.primitives import described, encode_list, symbol, uint
-from tests.support.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, accept, grant
+from jmsclient_amqp.primitives import described, encode_list, symbol, text, uint
+from tests.support.amqp.peer import ACCEPTED, ATTACH, DETACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, accept, grant
 from tests.support.amqp.transport import QUEUE, Client
 from tests.support.waiting import TIMEOUT
 
 Connect = Callable[..., Client]
 REJECTED = described(0x25, encode_list([described(0x1D, encode_list([symbol("amqp:precondition-failed")]))]))
+DELETED = described(0x25, encode_list([described(0x1D, encode_list([symbol("failed"), text("AMQ119002")]))]))
 
 
 def contents(*names: str) -> list[PlainContent]:
@@ -75,6 +76,35 @@ def test_late_outcome_does_not_affect_next_send(peer: Peer, connect: Connect) ->
 
     peer.on[TRANSFER] = reject
     assert send(client, sender, "c") == ["ID:c"]
+
+
+def test_send_does_not_use_a_link_that_is_detaching_from_a_deleted_queue(peer, connect):
+    client = connect(peer.url, transacted=True)
+    sender = client.session.open_sender(QUEUE, client.deadline())
+    send(client, sender, "a")
+    peer.on[TRANSFER] = lambda conversation, frame: decide(peer, frame[1], DELETED)
+    peer.on[DETACH] = lambda conversation, frame: None
+    with pytest.raises(SendError, match="AMQ119002"):
+        send(client, sender, "b")
+    del peer.on[TRANSFER]
+    assert send(client, sender, "c") == ["ID:c"]
+    (detach,) = peer.last.frames_of(DETACH)
+    assert peer.last.frames_of(TRANSFER)[-1][0] != detach[0]
+
+
+@pytest.mark.parametrize(("transacted", "deleted", "attaches"), [(True, True, 1), (True, False, 0), (False, True, 0)])
+def test_only_a_transacted_sender_to_a_deleted_queue_attaches_again(peer, connect, transacted, deleted, attaches):
+    client = connect(peer.url, transacted=transacted)
+    sender = client.session.open_sender(QUEUE, client.deadline())
+    send(client, sender, "a")
+    before = len(peer.last.frames_of(ATTACH))
+    peer.on[TRANSFER] = lambda conversation, frame: decide(peer, frame[1], DELETED if deleted else REJECTED)
+    with pytest.raises(SendError) as caught:
+        send(client, sender, "b")
+    assert isinstance(caught.value.__cause__, InvalidDestinationError) == deleted
+    peer.on.clear()
+    assert send(client, sender, "c") == ["ID:c"]
+    assert len(peer.last.frames_of(ATTACH)) == before + attaches
 
 
 @pytest.mark.parametrize("refused", range(5))
