@@ -45,6 +45,7 @@ def handle(body: str) -> None:
         ("trigger", {"concurency": 2}, r"^trigger\(\) has no setting concurency=; did you mean concurrency=\?$"),
         ("trigger", {"read_ahead": True}, r"on the destination, as in .prices\?readAheadAllowed=YES"),
         ("join", {"readAheadClosePolicy": "DELIVER_ALL"}, "on the destination, as in .*&readAheadClosePolicy="),
+        ("trigger", {"retries": 3}, r"; did you mean retry=\?$"),
         ("join", {"colour": "red"}, r"^join\(\) has no setting colour=$"),
         ("trigger", {"monitor_interval": 1}, r"; pass options=TriggerOptions\(monitor_interval=…\)$"),
     ],
