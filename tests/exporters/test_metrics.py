@@ -57,6 +57,34 @@ def test_prometheus_counts_by_trigger(registry: CollectorRegistry) -> None:
     assert b'"1"' not in generate_latest(registry)
 
 
+@pytest.mark.parametrize("end", ["resume", "disable", "stop"])
+def test_suspended_gauge_falls_when_the_suspension_ends(registry: CollectorRegistry, end: str) -> None:
+    worker = Worker("embedded:suspended-gauge?private=yes", history=None)
+
+    @worker.trigger("orders", name="t")
+    def book(order: str) -> None:
+        pass
+
+    with worker:
+        worker.triggers["t"].suspend()
+        wait_until(lambda: registry.get_sample_value("jmsclient_suspended", {"trigger": "t"}) == 1)
+        getattr(worker if end == "stop" else worker.triggers["t"], end)()
+        wait_until(lambda: registry.get_sample_value("jmsclient_suspended", {"trigger": "t"}) == 0)
+
+
+@pytest.mark.parametrize("suspended", [False, True])
+def test_enabling_ends_a_suspension_unless_the_trigger_keeps_it(registry: CollectorRegistry, suspended: bool) -> None:
+    emit_sample_events()
+    emit("trigger", "enabled", "", trigger="t", suspended=suspended)
+    assert registry.get_sample_value("jmsclient_suspended", {"trigger": "t"}) == suspended
+
+
+def test_failed_trigger_is_not_suspended(registry: CollectorRegistry) -> None:
+    emit_sample_events()
+    emit("trigger", "pipeline_failed", "", trigger="t")
+    assert registry.get_sample_value("jmsclient_suspended", {"trigger": "t"}) == 0
+
+
 def test_prometheus_ignores_events_after_stop() -> None:
     registry = CollectorRegistry()
     exporter = PrometheusExporter(registry)
