@@ -10,17 +10,18 @@ from jmsclient.trigger.pipeline.shutdown import TriggerReport
 
 @dataclass(frozen=True, slots=True)
 class StopReport:
-    """The result of stopping a worker."""
+    """The result of stopping a worker. A repeated `stop()` can return an empty report, so keep the first."""
 
     triggers: tuple[TriggerReport, ...]
     """For each trigger, the numbers of `finished`, `released`, `discarded` and `unfinished` messages. A read ahead message
-    that was neither handled nor stored is `unfinished` if either was under way, and otherwise `discarded`."""
+    that was neither handled nor stored is `unfinished` if either was under way, and otherwise `discarded`. If the stop
+    cancelled its async call, it is `discarded`."""
     errors: tuple[BaseException, ...] = ()
     """The errors that ended a trigger or occurred during the stop."""
 
     @property
     def clean(self) -> bool:
-        """Whether all handlers finished within the grace period and nothing failed."""
+        """Whether all handlers finished within the grace period and `errors` is empty. A handler that raised has finished."""
         return not self.errors and not any(report.unfinished or report.cut_short for report in self.triggers)
 
     def lines(self) -> list[str]:
