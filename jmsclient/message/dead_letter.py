@@ -68,6 +68,11 @@ class DeadLetterRecord:
         values.setdefault("subscription", values.get("stream_subscription"))
         return cls(**values)
 
+    @property
+    def has_reused_id(self) -> bool:
+        """Whether the message was dead-lettered without a run, because another body has its key."""
+        return self.reason == "in_doubt: id_reused"
+
     def properties(self) -> dict[str, PropertyValue]:
         """Return the properties to write. Those of unset fields are None, which clears the values of an earlier failure.
 

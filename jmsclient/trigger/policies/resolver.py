@@ -22,10 +22,12 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
     """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
+    is_routine = pending_decision.reason == "history_lost" and context.declaration.in_doubt == "run"
+    emit = context.log.emit_throttled if is_routine else context.log.emit
 
     def report_failure(name: str, text: str, error: BaseException | None = None) -> InDoubt:
         context.counters.resolver_errors += 1
-        context.log.emit(name, item, logging.ERROR, text, error=error)
+        emit(name, item, logging.ERROR, text, error=error)
         return InDoubt(name)
 
     if call.timed_out:
@@ -44,5 +46,5 @@ def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision:
     setattr(context.counters, counter, getattr(context.counters, counter) + 1)
     explanation = next((extra for extra in extras if isinstance(extra, str)), None)
     text = f"is {status.name} according to the resolver" + (f": {explanation}" if explanation else "")
-    context.log.emit("resolved", item, logging.INFO, text, answer=status.value, said=explanation)
+    emit("resolved", item, logging.INFO, text, answer=status.value, said=explanation)
     return decision

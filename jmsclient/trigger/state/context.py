@@ -11,7 +11,7 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.demand import Demand
 from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommands
-from jmsclient.trigger.state.message_log import MessageLog
+from jmsclient.trigger.state.message_log import LogThrottle, MessageLog
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
@@ -72,6 +72,7 @@ class TriggerContext:
         rate_limiter: RateLimiter | None,
         stuck_calls: StuckCalls,
         shared_calls: SharedHistoryCalls | None = None,
+        log_throttle: LogThrottle | None = None,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         return cls(
@@ -84,6 +85,6 @@ class TriggerContext:
             stuck_calls=stuck_calls,
             intake=intake,
             demand=Demand(declaration.name, clock, intake),
-            log=MessageLog(declaration, clock),
+            log=MessageLog(declaration, clock, log_throttle),
             stop_flags=StopFlags(),
         )
