@@ -61,7 +61,10 @@ class Application:
         world.fault_point("resolver", world.scheduler.current.process, order.name)
         if not world.faults_stopped:
             world.scheduler.sleep(world.random.choice((0, 0.05, 60)))
-        return Status.IN_DOUBT if world.chance(0.3) else self.decide(order)
+        if world.chance(0.3):
+            order.permits += self.config.in_doubt == "run"
+            return Status.IN_DOUBT
+        return self.decide(order)
 
     def decide(self, order: Order) -> Status:
         """Decide an In Doubt order from the application's records, which do not show whether its outgoing messages arrived."""
