@@ -1,4 +1,4 @@
-"""The script in docs/howto/exactly-once.md decides parked messages. The code block test runs it only on an empty history."""
+"""The script in docs/howto/parked-messages.md decides parked messages. The code block test runs it only on an empty history."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_script_decides_each_parked_order(tmp_path: Path) -> None:
-    (script,) = [block.text for block in blocks(ROOT / "docs/howto/exactly-once.md") if "history.decide" in block.text]
+    (script,) = [block.text for block in blocks(ROOT / "docs/howto/parked-messages.md") if "history.decide" in block.text]
     url, history_url = "embedded:in-doubt-howto?private=yes", f"sqlite:{tmp_path / 'history.db'}"
     worker = Worker(url, history=history_url)
 

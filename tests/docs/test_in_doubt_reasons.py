@@ -1,4 +1,4 @@
-"""docs/howto/exactly-once.md explains exactly the In Doubt reasons that the code uses."""
+"""docs/howto/parked-messages.md explains exactly the In Doubt reasons that the code uses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_every_in_doubt_reason_is_documented() -> None:
             reasons.update(name for name in groups if name)
     reasons -= RESOLVER_ONLY | COUNTED_ONLY
     assert {"abandoned", "failed", "join_taken", "history_unavailable", "resolver_timed_out"} <= reasons
-    text = (ROOT / "docs" / "howto" / "exactly-once.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "howto" / "parked-messages.md").read_text(encoding="utf-8")
     table = text.split("| reason | means |")[1].split("\n## ")[0]
     explained = {
         name for line in table.splitlines() if line.startswith("| `") for name in re.findall(r"`(\w+)`", line.split("|")[1])
