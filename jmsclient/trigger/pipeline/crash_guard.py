@@ -20,6 +20,7 @@ from jmsclient.trigger.policies.crash_suspects import SUSPECT_DELIVERY_COUNT
 def needs_crash_guard(declaration: Declaration, capabilities: Capabilities, intake: Intake) -> bool:
     """Return whether the trigger repeats abandoned runs, on a broker that may count a crash against prefetched messages."""
     repeats_runs = declaration.runs_abandoned or declaration.in_doubt == "run" or declaration.resolver is not None
+    repeats_runs |= declaration.on_duplicate is not None
     counts_unseen = capabilities.count_after_loss != "not_raised" and not capabilities.records_hand_over
     prefetches = capabilities.prefetch_by_default and not intake.take_on_arrival and declaration.destination.offset is None
     return declaration.durable and repeats_runs and counts_unseen and prefetches

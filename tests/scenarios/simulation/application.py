@@ -12,6 +12,7 @@ from jmsclient.worker.definition import TriggerSettings
 from tests.scenarios.simulation.handler import OUTPUTS, Handler
 from tests.scenarios.simulation.middleware import middleware_of
 from tests.scenarios.simulation.orders import Order, order_in
+from tests.scenarios.simulation.responder import Responder
 from tests.scenarios.simulation.settings import FEATURES, draw_settings
 from tests.scenarios.simulation.stream import EVENTS
 from tests.scenarios.simulation.world import World
@@ -31,6 +32,7 @@ class Application:
         self.outputs = OUTPUTS[: config.outputs]
         self.dead_letters = Queue(config.error_destination) if config.error_destination else DEAD_LETTERS
         self._handler = Handler(world, config, self.orders)
+        self.responder = Responder(world, config)
         self.runs = self._handler.runs
 
     def __str__(self) -> str:
@@ -81,6 +83,7 @@ class Application:
         settings |= {
             "name": TRIGGER,
             "resolver": self.resolve if config["resolver"] else None,
+            "on_duplicate": self.responder.function() if config["on_duplicate"] else None,
             "monitor": (lambda: world.chance(0.5)) if config["monitor"] else None,
             "middleware": middleware_of(world, self.config, self.orders),
             "options": TriggerOptions(

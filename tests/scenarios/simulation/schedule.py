@@ -41,7 +41,10 @@ class Schedule:
         world = self._world
         self._deployment = deployment = Deployment(world)
         world.inject_fault = FaultInjector(deployment)
-        if world.draw("listening", False, False, True):  # The pipeline uses fast paths if there are no event listeners.
+        config = deployment.application.config
+        invariants_need_events = config.on_duplicate or (config.resolver and config.in_doubt == "run")
+        # The pipeline uses fast paths if there are no event listeners.
+        if world.draw("listening", False, False, True) or invariants_need_events:
             self._cleanup.callback(subscribe(deployment.record_event))
         while deployment.application.config.source == "topic" and any(host.pending_commands for host in deployment.hosts):
             world.scheduler.sleep(0.1)  # a topic keeps nothing for a worker that has not subscribed

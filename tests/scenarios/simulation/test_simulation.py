@@ -72,7 +72,7 @@ def test_schedules_cover_every_fault_and_message_path() -> None:
     expected += ["[Park", "[Renew", "[Abandon", "puts back", "is to be run", "rollback done", "has no answer from the history"]
     expected += ["outbox settle", "[Join", "in the database: yes", "middleware raises", "middleware suppresses", "source=topic"]
     expected += ["outbox release_due", "subscription=billing", "stream=True", "on_loop=True"]
-    expected += ["java_client=True", "enabled=False", "suspend_after=2"]
+    expected += ["java_client=True", "enabled=False", "suspend_after=2", "answers a duplicate"]
     assert [details for details in expected if details not in trace] == []
 
 
