@@ -27,6 +27,8 @@ class WireDetails:
     and uses `original` only to encode its values as the first producer did.
 
     `java_values` is JSON in which the JVM backend records the values whose Java types Python lacks, so that copies keep the types.
+    `non_persistent_reply_to` repeats the reply address if its JMSReplyTo asked for non-persistent replies. That flag is not part of
+    the address, because earlier releases would refuse to reply to a stored message with it.
     """
 
     content_type: str | None = None
@@ -36,6 +38,7 @@ class WireDetails:
     body_replaced: bool = False
     forwarded: bool = False
     java_values: str | None = field(default=None, repr=False)
+    non_persistent_reply_to: str | None = field(default=None, repr=False)
 
     def for_new_message(self, *, is_text: bool) -> WireDetails | None:
         """Return the details to send when an application forwards the message.
@@ -50,6 +53,11 @@ class WireDetails:
             content_type = without_charset(content_type) or None
         annotations = kept_by_copy(self.annotations)
         return replace(self, content_type=content_type, content_encoding=encoding, annotations=annotations, forwarded=True)
+
+
+def wants_non_persistent_reply(wire: WireDetails | None, reply_to: str) -> bool:
+    """Return whether a message's reply address asked for non-persistent replies. An application may have replaced that address."""
+    return wire is not None and wire.non_persistent_reply_to == reply_to
 
 
 def check_content_headers(content_type: object, content_encoding: object) -> None:

@@ -21,6 +21,10 @@ TEMPORARY_REFUSAL_TIMEOUT: Final = 3.0
 """Seconds for which an unexplained refusal by a temporary destination is retried. Its requester has probably gone."""
 _TEMPORARY_NOTE: Final = "The destination is temporary, so its owner may have closed it."
 _MARK: Final = ("reply", "yes")
+_IBM_MQ_MARK: Final = ("putAsyncAllowed", "0")
+"""The mark on IBM MQ, where earlier releases refuse `_MARK` in a shared outbox. It changes nothing, because every send has it."""
+_IBM_MQ_DYNAMIC_PREFIXES: Final = ("AMQ.", "CSQ.")
+"""IBM's default prefixes for dynamic queues. Another program's temporary queue can be recognised only by its name."""
 _EMBEDDED_TEMPORARY_PREFIX: Final = "jmsclient-temporary-"
 """Marks the embedded broker's temporary queues. Its attach protocol cannot carry TemporaryQueueGoneError to earlier releases."""
 
@@ -31,14 +35,23 @@ class TemporaryQueueGoneError(InvalidDestinationError):
 
 def reply_destination(destination: Destination, capabilities: Capabilities) -> Destination:
     """Return the destination to which a reply is sent, with the mark if the backend reads it."""
-    if not capabilities.marks_replies or type(destination) is not Queue:
+    if type(destination) is not Queue:
         return destination
-    return replace(destination, properties=(*destination.properties, _MARK))
+    if capabilities.marks_replies:
+        return replace(destination, properties=(*destination.properties, _MARK))
+    if capabilities.reply_rule == "ibm_mq" and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES):
+        return replace(destination, properties=(*destination.properties, _IBM_MQ_MARK))
+    return destination
 
 
 def is_reply_queue(destination: Destination) -> bool:
     """Return whether `reply_destination` has marked the destination."""
     return _MARK in destination.properties
+
+
+def is_dynamic_reply_queue(destination: Destination) -> bool:
+    """Return whether `reply_destination` has marked the destination as a dynamic queue of IBM MQ."""
+    return _IBM_MQ_MARK in destination.properties and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES)
 
 
 def vendor_properties(destination: Destination) -> list[tuple[str, str]]:

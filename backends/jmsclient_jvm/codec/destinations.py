@@ -14,6 +14,7 @@ from cachetools import LRUCache
 
 from jmsclient.destination import Destination, Topic, display_name, parse_destination
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
+from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
 
@@ -42,11 +43,14 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
     return java_destination
 
 
-def java_reply_to(context: JvmContext, session: Any, address: str) -> Any:
+def java_reply_to(context: JvmContext, session: Any, address: str, wire: WireDetails | None = None) -> Any:
     """Return the Java destination for JMSReplyTo. It need not exist, so that a request can outlive its requester."""
     destination = parse_destination(address)
     try:
-        return to_java(context, session, destination)
+        target = to_java(context, session, destination)
+        if wants_non_persistent_reply(wire, address):
+            context.profile.set_non_persistent(target)
+        return target
     except jpype.JException as exception:
         is_missing = not destination.jndi and isinstance(context.translate(exception), InvalidDestinationError)
         if is_missing and (target := context.profile.missing_destination(destination)) is not None:

@@ -33,6 +33,30 @@ def request_gets_its_reply_on_a_temporary_queue(stage):
             expect("reply", stage.connection.request(stage.source, article, timeout=TIMEOUT).text, f"price of {article}")
 
 
+@scene
+def persistent_request_gets_its_reply_on_a_temporary_queue(stage):
+    """IBM MQ's temporary dynamic queues refuse a persistent reply."""
+    require_temporary_replies(stage)
+    with stage.worker(quote):
+        expect("reply", stage.connection.request(stage.source, "tea", persistent=True, timeout=TIMEOUT).text, "price of tea")
+
+
+@also_transacted
+@scene
+def repeated_request_is_answered_without_a_second_run(stage, **settings):
+    """The failed call for the first repeat must neither send its reply nor return its request."""
+
+    def repeat(article: str, delivery: Delivery):
+        delivery.reply(f"as before, {delivery.message.type}")
+        if delivery.message.type == "second":
+            raise LookupError(article)
+
+    for ordinal in ("first", "second", "third"):
+        stage.connection.send(stage.source, "tea", properties={"uuid": "17"}, type=ordinal, reply_to=stage.output)
+    with stage.worker(quote, on_duplicate=repeat, **settings):
+        expect("replies", stage.texts(stage.output, 2), ["price of tea", "as before, third"])
+
+
 @also_transacted
 @scene
 def late_reply_does_not_hold_up_the_next_request(stage, **settings):

@@ -2,12 +2,15 @@
 
 import pytest
 
-from jmsclient import AcknowledgeMode, Delivery, Message, Worker
+from jmsclient import AcknowledgeMode, Delivery, Message, MessageFormatError, Queue, Status, Worker
+from jmsclient.history import open_history
+from jmsclient.message.envelope import decode
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
 PASS_CORREL_ID, REQUEST, REPLY, OWN = 64, 1, 2, b"TERMINAL7".ljust(24, b"\0")
 PASS_MSG_ID = 128
+each_way_to_send = pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
 
 
 @pytest.mark.parametrize(("correl_id", "report"), [(bytes(24), 0), (OWN, PASS_CORREL_ID), (OWN, 0)])
@@ -26,7 +29,7 @@ def test_native_requester_receives_requested_correl_id(manager, correl_id, repor
 
 
 @pytest.mark.parametrize("report", [0, PASS_MSG_ID])
-@pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
+@each_way_to_send
 def test_reply_has_the_requests_msg_id_if_asked(manager, tmp_path, report, settings):
     worker = Worker(URL, history=f"sqlite:{tmp_path}/history.db" if "outbox" in settings else None)
 
@@ -53,6 +56,87 @@ def test_echoed_request_passes_its_msg_id_but_no_other_field_to_a_temporary_queu
     with worker:
         reply = session.create_consumer(answers).receive(30)
     assert (reply.message_id, reply.correlation_id, reply.properties["JMS_IBM_MsgType"]) == (message_id, message_id, REPLY)
+
+
+def request_from_java(manager, reply_to, queue="PRICES"):
+    """Send a persistent request as another process would, whose temporary queue is only a name."""
+    connection = manager().createConnection()
+    session = connection.createSession(False, 1)
+    request = session.createTextMessage("tea")
+    request.setJMSReplyTo(session.createQueue(reply_to))
+    session.createProducer(session.createQueue(queue)).send(request, 2, 4, 0)
+    connection.close()
+    return str(request.getJMSMessageID())
+
+
+def responder(folder, answer=lambda delivery: delivery.reply("450"), **settings):
+    worker = Worker(URL, history=f"sqlite:{folder}/history.db")
+
+    @worker.trigger("PRICES", **settings)
+    def quote(delivery: Delivery) -> None:
+        answer(delivery)
+
+    return worker
+
+
+@each_way_to_send
+def test_reply_obeys_the_persistence_of_its_reply_to(manager, tmp_path, settings):
+    request_from_java(manager, "queue://QM1/AMQ.5F?persistence=1")
+    request_from_java(manager, "queue://QM1/ANSWERS")
+    with responder(tmp_path, **settings):
+        assert wait_until(lambda: manager.get("AMQ.5F")).md().getPersistence() == 0
+        assert wait_until(lambda: manager.get("ANSWERS")).md().getPersistence() == 1
+
+
+def test_parked_request_keeps_that_persistence_outside_its_reply_address(manager, tmp_path):
+    id_ = request_from_java(manager, "queue://QM1/AMQ.5F?persistence=1")
+    with open_history(f"sqlite:{tmp_path}/history.db") as history:
+        history.claim("queue:///PRICES", id_, lease=0.0)
+        with responder(tmp_path):
+            [parked] = wait_until(history.in_doubt)
+        assert decode(parked.envelope).header("reply_to") == "queue://QM1/AMQ.5F"
+        history.decide(parked.trigger, parked.id, Status.NEW, by="operator")
+    with responder(tmp_path):
+        assert wait_until(lambda: manager.get("AMQ.5F")).md().getPersistence() == 0
+
+
+def test_requeued_request_keeps_that_persistence_unless_its_reply_to_changes(manager, connection, session, tmp_path):
+    request_from_java(manager, "queue://QM1/AMQ.5F?persistence=1")
+    with responder(tmp_path, lambda _: 1 / 0):
+        letter = session.create_consumer("DLQ").receive(30)
+    assert (type(letter.reply_to), letter.reply_to) == (Queue, Queue("AMQ.5F", queue_manager="QM1"))
+    connection.send("PRICES", letter)
+    connection.send("PRICES", letter, reply_to="ANSWERS", properties={"uuid": "other"})
+    with responder(tmp_path):
+        assert wait_until(lambda: manager.get("AMQ.5F")).md().getPersistence() == 0
+        assert wait_until(lambda: manager.get("ANSWERS")).md().getPersistence() == 1
+
+
+def test_persistent_send_to_a_dynamic_queue_names_the_remedy(connection):
+    with pytest.raises(MessageFormatError, match=r"2048 .*persistent=False"):
+        connection.send("AMQ.5F", "450")
+
+
+@each_way_to_send
+@pytest.mark.parametrize(("queue", "rule"), [("AMQ.5F", None), ("CSQ.5F", "jms")])
+def test_late_reply_to_a_dynamic_queue_is_dropped(manager, tmp_path, caplog, settings, queue, rule):
+    manager.missing.add(queue)
+    request_from_java(manager, f"queue://QM1/{queue}?persistence=1")
+    with responder(tmp_path, lambda delivery: delivery.reply("450", rule=rule), **settings):
+        wait_until(lambda: "is dropped" in caplog.text)
+    assert (manager.depth("PRICES"), manager.depth("DLQ")) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("reply_to", "is_reply"),
+    [("QM1/SHOP.5F", True), ("QM1/AMQ.FORBIDDEN", True), ("UNKNOWN/AMQ.5F", True), ("QM1/AMQ.5F", False)],
+)
+def test_other_refused_sends_fail_their_request(manager, tmp_path, reply_to, is_reply):
+    manager.missing.addAll(["SHOP.5F", "AMQ.5F"])
+    manager.forbidden.add("AMQ.FORBIDDEN")
+    request_from_java(manager, f"queue://{reply_to}?persistence=1")
+    with responder(tmp_path, lambda delivery: delivery.reply("450") if is_reply else delivery.send("AMQ.5F", "450")):
+        wait_until(lambda: manager.depth("DLQ") == 1)
 
 
 def test_request_without_rfh2_accepts_its_shortened_correlation_id(connection, session):

@@ -127,6 +127,7 @@ public class DoubleSession {
         check();
         MqCodec.provided((MQDestination) destination);  // before any session reads the name
         String name = name(destination);
+        if (destination instanceof MQQueue queue && "UNKNOWN".equals(queue.getBaseQueueManagerName())) throw IbmMqDouble.failure(2087, name);
         if (IbmMqDouble.missing.contains(name)) throw IbmMqDouble.failure(2085, "cannot open " + name);
         if (IbmMqDouble.forbidden.contains(name)) throw IbmMqDouble.failure(2035, "cannot open " + name);
         return (MQDestination) destination;
@@ -140,8 +141,9 @@ public class DoubleSession {
         if (stored.data().length > IbmMqDouble.maxLength.get()) throw IbmMqDouble.failure(2010, "the message is too long");
     }
 
+    /** That IBM's client sets `persistence=1` is an inference: its samples send persistent requests with a temporary reply queue. */
     private static class Temporary extends MQQueue implements TemporaryQueue {
-        Temporary() throws JMSException { super("queue://QM1/AMQ." + temporaries.incrementAndGet()); }
+        Temporary() throws JMSException { super("queue://QM1/AMQ." + temporaries.incrementAndGet() + "?persistence=1"); }
         public void delete() {}
     }
 
@@ -154,6 +156,8 @@ public class DoubleSession {
             String name = name(target);
             if (IbmMqDouble.putDisabled.contains(name)) throw IbmMqDouble.failure(2051, "cannot put to " + name);
             long now = System.currentTimeMillis(), lifetime = target.getExpiry() < 0 ? timeToLive : target.getExpiry();
+            if (target.getPersistence() == DeliveryMode.NON_PERSISTENT) mode = DeliveryMode.NON_PERSISTENT;
+            if (mode == DeliveryMode.PERSISTENT && name.startsWith("AMQ.")) throw IbmMqDouble.failure(2048, "cannot put to " + name);
             message.setJMSDeliveryMode(mode);
             message.setJMSPriority(target.getPriority() < 0 ? priority : target.getPriority());
             message.setJMSTimestamp(now);

@@ -18,7 +18,10 @@ public class IbmMqDouble extends MQConnectionFactory {
     /** A message as the queue manager holds it. */
     public record Stored(MQMD md, byte[] data) {}
 
-    /** Queues that cannot be opened (2085). All others exist. */
+    /**
+     * Queues that cannot be opened (2085). All others exist, except on the queue manager UNKNOWN (2087). Those whose names start with
+     * "AMQ." are temporary dynamic queues, which refuse persistent messages (2048).
+     */
     public static final Set<String> missing = ConcurrentHashMap.newKeySet();
     /** Queues that the user may not open (2035). The variable FORBIDDEN_QUEUE can name the first one. */
     public static final Set<String> forbidden = ConcurrentHashMap.newKeySet();
