@@ -1,5 +1,6 @@
 """Tests `resolver_timeout` for calls that wait for a free handler. TR-55."""
 
+import asyncio
 import threading
 
 import pytest
@@ -48,6 +49,21 @@ def test_calls_behind_a_hanging_resolver_time_out_with_it_and_are_not_made(after
     def hanging(request):
         asked.append(request.id)
         released.wait(TIMEOUT)
+
+    with after_crash(hanging):
+        wait_until(lambda: asked)
+        clock.advance(31)
+        wait_until(lambda: len(backend.waiting("errors")) == 4)
+        released.set()
+    assert (asked, len(named(events, "resolver_timed_out"))) == (["1"], 4)
+
+
+def test_async_resolver_times_out_with_the_calls_behind_it(after_crash, backend, clock, events):
+    asked, released = [], threading.Event()
+
+    async def hanging(request):
+        asked.append(request.id)
+        await asyncio.to_thread(released.wait, TIMEOUT)
 
     with after_crash(hanging):
         wait_until(lambda: asked)

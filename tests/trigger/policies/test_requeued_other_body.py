@@ -6,6 +6,7 @@ from jmsclient import Message, TriggerOptions, Worker
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.operations.dead_letters import park_for_trigger
+from jmsclient.trigger.state.work_item import readable_body_hash, separate_id
 from tests.support.waiting import wait_until
 
 
@@ -53,3 +54,20 @@ def test_other_body_runs_once_if_it_is_requeued_through_the_history(backend):
     with worker:
         wait_until(lambda: runs == ["tea", "milk"])
     assert park_for_trigger(history, letter, "operator") == "it was already requeued and processed"
+
+
+def test_other_body_is_claimed_again_after_a_crash(backend):
+    history, runs = MemoryHistory(), []
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger("orders", error_destination="errors", in_doubt="run")
+    def book(order: str):
+        runs.append(order)
+
+    with worker:
+        deliver_two_bodies(backend)
+        [letter] = backend.waiting("errors")
+        history.claim("queue:///orders", separate_id("ID:17", readable_body_hash(letter)), source="id_reused", lease=0.0)
+        for _ in range(2):
+            deliver(backend, letter)
+        assert (runs, worker.triggers["orders"].counters["abandoned"]) == (["tea", "milk"], 1)
