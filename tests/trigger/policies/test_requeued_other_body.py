@@ -71,3 +71,17 @@ def test_other_body_is_claimed_again_after_a_crash(backend):
         for _ in range(2):
             deliver(backend, letter)
         assert (runs, worker.triggers["orders"].counters["abandoned"]) == (["tea", "milk"], 1)
+
+
+def test_other_body_that_has_run_under_the_expired_key_is_not_requeued_again(backend):
+    def worker_with(history):
+        worker = Worker(backend.url, history=history)
+        worker.trigger("orders", error_destination="errors")(lambda: None)
+        return worker
+
+    with worker_with(MemoryHistory()):
+        deliver_two_bodies(backend)
+    [letter] = backend.waiting("errors")
+    with worker_with(emptied := MemoryHistory()):
+        deliver(backend, letter)
+    assert park_for_trigger(emptied, Message.received(letter, 1), "operator") == "it was already requeued and processed"
