@@ -240,12 +240,12 @@ def after(cell: Cell, outcome: Outcome) -> Cell:
 
 def is_recorded(cell: Cell, outcome: Outcome) -> bool:
     """Return whether the history records the delivery as completed."""
-    if cell.continues_in_outage:  # a run is recorded when the history is back, but a resolver's Duplicate is not
-        return bool(outcome.runs) and cell.entry in ("none", "retrying", "abandoned") and not cell.reuses_id
-    if cell.entry in AFTER_LEASE or (cell.reuses_id and cell.entry != "requeued"):  # the entry belongs to another run or body
+    is_entry_occupied = cell.entry in (*AFTER_LEASE, "parked") or (cell.reuses_id and cell.entry != "requeued")
+    if is_entry_occupied:
         return False
-    is_resolved_duplicate = outcome.asked and cell.resolver == "duplicate"
-    return bool(outcome.runs) or (is_resolved_duplicate and cell.entry != "none")
+    if outcome.asked and cell.resolver == "duplicate":
+        return cell.entry != "none" and not cell.continues_in_outage
+    return bool(outcome.runs)  # a run during an outage is recorded when the history is back
 
 
 def later(cell: Cell) -> Cell:
