@@ -72,7 +72,8 @@ def test_persistence_accepts_names_and_numbers(spelling: Any, member: Any) -> No
     [
         ("read_ahead_allowed", "maybe", "readAheadAllowed='maybe'.*AS_DEST.*YES.*ENABLED.*-1, 0, 1"),
         ("read_ahead_allowed", 2, "readAheadAllowed=2"),
-        ("read_ahead_allowed", True, "readAheadAllowed=True"),
+        ("read_ahead_close_policy", True, "readAheadClosePolicy=True"),
+        ("persistence", True, "persistence=True"),
         ("read_ahead_allowed", None, "readAheadAllowed=None"),
         ("read_ahead_allowed", ReadAheadClosePolicy.DELIVER_CURRENT, "readAheadAllowed=.*DELIVER_CURRENT"),
         ("read_ahead_close_policy", "DELIVER_NONE", "readAheadClosePolicy='DELIVER_NONE'.*DELIVER_CURRENT, DELIVER_ALL"),

@@ -38,7 +38,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
             echo(f"{display_name(destination)} was not found; see: {suggest('destinations list', 'url')}", err=True)
             return 0
         try:
-            for number, message in enumerate(browse_queue(connection, queue, warn, selector), 1):
+            for number, message in enumerate(browse_queue(connection, destination, warn, selector), 1):
                 try:
                     write_line(format_message(message, form))
                 except MessageFormatError as error:

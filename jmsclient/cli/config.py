@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from jmsclient.cli.config_checks import adoption_warnings, check_start, read_ahead_hints, read_ahead_rows
+from jmsclient.cli.config_checks import check_start, read_ahead_hints, read_ahead_rows, worker_warnings
 from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
@@ -53,9 +53,8 @@ def config(address: str | None, form: str, **flags: object) -> None:
         print_json_lines(rows)
     else:
         print_table(("setting", "value", "from"), map(_cells, rows))
-    for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
-        echo(f"jmsclient: {warning}", err=True)
-    for warning in (*(read_ahead_hints(settings, tables) if worker is None else adoption_warnings(worker)), *unknown_variables()):
+    warnings = read_ahead_hints(settings, tables) if worker is None else worker_warnings(worker, tables)
+    for warning in (*warnings, *unknown_variables()):
         echo(f"jmsclient: {warning}", err=True)
     if worker is not None:
         check_start(worker)  # after the table, which shows where a refused value comes from

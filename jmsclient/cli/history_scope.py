@@ -8,8 +8,11 @@ from itertools import chain
 
 from jmsclient.cli.output import echo
 from jmsclient.destination import display_name
+from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
+from jmsclient.transport.redaction import redact
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
+from jmsclient.worker.trigger_tables import TriggerTables
 
 
 class HistoryScope:
@@ -77,6 +80,19 @@ class HistoryScope:
     def print_hints(self, trigger: str | None = None) -> None:
         """Print the hints to stderr, which keeps JSON output intact."""
         echo(*self.hints(trigger), err=True)
+
+
+def unsearched_histories(searched_url: str | None) -> list[str]:
+    """Return a note for each trigger table that names a durable history other than the one that a command has searched."""
+    try:
+        entries = [entry for entry in TriggerTables().values if entry.key == "history"]
+    except ConfigurationError as error:
+        return [f"the settings may give a trigger its own history, which was not searched: {error}"]
+    return [
+        f"{entry.origin} gives a trigger its own history ({redact(entry.value)}), which was not searched; select it with --history"
+        for entry in entries
+        if entry.value not in (None, searched_url) and not entry.value.startswith("memory:")
+    ]
 
 
 def _format_names(names: Iterable[str]) -> str:

@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 
 from jmsclient.cli.config import overridden_by_code
+from jmsclient.cli.config_checks import replaced_histories
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.logs import CommandLogging, json_line
 from jmsclient.cli.run_http import TERMINAL_TOKEN_VARIABLE, serve_http
@@ -59,7 +60,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         logs.finish()
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags, logs)
-    for warning in (*unknown_variables(), *overridden_by_code(worker)):
+    for warning in (*unknown_variables(), *overridden_by_code(worker), *replaced_histories(worker)):
         logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
         logs.finish()

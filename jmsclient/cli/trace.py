@@ -15,7 +15,7 @@ from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
-from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.jms.connection import Connection
 from jmsclient.operations.browse import can_hold_messages
@@ -94,7 +94,7 @@ def _known_destinations(connection: Connection, message_trace: Trace, history: s
     if history is not None:
         with suppress(JmsClientError), open_store(history, namespace) as store:  # the later query of the history reports the error
             names.update(HistoryScope(store).triggers)
-    queues = [parse_destination(name) for name in sorted(names) if can_hold_messages(name)]
+    queues = [physical_destination(name) for name in sorted(names) if can_hold_messages(name)]
     with suppress(ConfigurationError):  # no error queue is known
         queues += ErrorQueues(connection, None, history, namespace).queues
     queues = list(dict.fromkeys(queues))

@@ -1,11 +1,9 @@
 """Settings per destination and per trigger, from the settings file and the environment."""
 
 import json
-import os
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from uuid import uuid4
 
 import pytest
 
@@ -26,21 +24,7 @@ from jmsclient.cli.main import main
 from jmsclient.testing import Jms
 from jmsclient.worker.trigger_tables import TriggerTables
 
-
-@pytest.fixture(autouse=True)
-def configure(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", list(sys.path))
-    for name in [name for name in os.environ if name.startswith("JMSCLIENT_")]:
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("JMSCLIENT_URL", f"embedded:{uuid4().hex}")
-
-    def write(text, **variables):
-        Path("jmsclient.toml").write_text(text)
-        for name, value in variables.items():
-            monkeypatch.setenv(f"JMSCLIENT_{name}", value)
-
-    return write
+pytestmark = pytest.mark.usefixtures("configure")
 
 
 def worker_on(destination, **settings):

@@ -13,7 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Iterator
 
-from jmsclient.destination import Queue, ReadAheadAllowed, display_name, parse_destination
+from jmsclient.destination import Destination, Queue, ReadAheadAllowed, display_name, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.read_ahead import ask_queue
@@ -35,8 +35,12 @@ withdrawn. As for consumers, the backend then limits how much is still in transi
 
 def open_browser(session: SessionCore, destination: str | Queue, selector: str | None) -> BrowserCore:
     """Validate the arguments of `create_browser`, and check that the broker accepts them."""
+    return open_physical_browser(session, session.context.destination_settings.resolve(parse_destination(destination)), selector)
+
+
+def open_physical_browser(session: SessionCore, target: Destination, selector: str | None) -> BrowserCore:
+    """Open a browser like `open_browser`, without applying the settings to the queue's name."""
     context = session.context
-    target = context.destination_settings.resolve(parse_destination(destination))
     if not isinstance(target, Queue):
         raise InvalidDestinationError(f"{display_name(target)}: only queues can be browsed")
     spec = ReceiverSpec(

@@ -21,6 +21,7 @@ from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.browse import can_hold_messages
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.text import Json, short_name
+from jmsclient.operations.dead_letters import default_error_queues
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient.worker.status import ProcessStatus
 
@@ -129,8 +130,7 @@ class DestinationMetrics:
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
         """Add the broker's default error destination to `errors`, and return `errors`."""
-        if (broker_queue := core_of(connection).transport.error_destination) is not None:
-            self.errors |= {broker_queue.address}
+        self.errors |= {queue.address for queue in default_error_queues(connection)}
         return self.errors
 
     def add_filter(self, text: str) -> bool:
