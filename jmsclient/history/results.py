@@ -37,7 +37,7 @@ class ParkedMessage:
     copies: int
     owner: str | None
     attempt: int
-    envelope: bytes
+    envelope: bytes = field(repr=False)
     """The encoded message. Read it with `jmsclient.message.envelope.decode`."""
     decision: str | None = None
     """The decision, such as "new" or "duplicate", or None if the message is undecided."""

@@ -24,12 +24,15 @@ class Router:
     def __init__(self, *, middleware: Sequence[Middleware] = ()) -> None:
         self._registry = TriggerRegistry(checked_middleware(middleware))
 
+    def __repr__(self) -> str:
+        return f"<Router triggers={list(self._registry.definitions)}>"
+
     def trigger(self, destination: str | Destination, **settings: Unpack[TriggerSettings]) -> Callable[[Function], Function]:
         """Declare the decorated function as the handler of a destination's messages, as `Worker.trigger` does.
 
         Args:
             destination: A queue name, a URI or a destination.
-            **settings: See `TriggerSettings`.
+            **settings: `Worker.trigger` explains the usual ones, and `TriggerSettings` has all.
 
         Returns:
             A decorator that returns the function unchanged.
