@@ -26,6 +26,7 @@ def is_possible(cell: Cell) -> bool:
         cell.entry == "none" and cell.body == "other",
         cell.resolver == "none" and cell.history_unavailable == "resolver",
         cell.resolver == "none" and cell.history == "none" and cell.key == "id_from",
+        cell.on_duplicate and (cell.history == "none" or cell.form == "batch"),
     )
     return not any(conflicts)
 

@@ -54,13 +54,13 @@ class CellPlayer:
         self._history = history
         self._clock = ManualClock()
         self._broker = ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True))
+        self._runs: list[str] = []
+        self._answers: list[str] = []
         self._worker = self._create_worker()
         self._outage = ExitStack()
         self._is_down = cell.history == "unavailable"
         self._is_leased = cell.entry in AFTER_LEASE
-        # The records of the current delivery:
         self._events: list[str] = []
-        self._runs: list[str] = []
         self._was_asked = False
 
     def play(self) -> dict[str, Outcome]:
@@ -108,19 +108,20 @@ class CellPlayer:
             non_persistent=cell.non_persistent,
             lease=LEASE,
             options=TriggerOptions(abandoned=cell.abandoned, body_check=cell.body_check, in_progress_delay=TICK),
+            **({"on_duplicate": self._handler(self._answers)} if cell.on_duplicate else {}),
             **FORM_SETTINGS.get(cell.form, {}),
-        )(self._handler())
+        )(self._handler(self._runs))
         return worker
 
-    def _handler(self) -> Callable[..., object]:
+    def _handler(self, statuses: list[str]) -> Callable[..., object]:
         def plain(order: str, delivery: Delivery) -> None:
-            self._runs.append(delivery.status.value)
+            statuses.append(delivery.status.value)
 
         async def asynchronous(order: str, delivery: Delivery) -> None:
             plain(order, delivery)
 
         def batch(orders: list[str], deliveries: list[Delivery]) -> None:
-            self._runs.extend(delivery.status.value for delivery in deliveries)
+            statuses.extend(delivery.status.value for delivery in deliveries)
 
         def in_transaction(order: str, delivery: Delivery, transaction: HistoryTransaction) -> None:
             plain(order, delivery)
@@ -201,6 +202,7 @@ class CellPlayer:
         trigger = self._worker.triggers[QUEUE]
         self._events.clear()
         self._runs.clear()
+        self._answers.clear()
         self._was_asked = False
         was_leased = self._is_leased
         doubts = trigger.counters["in_doubt"]
@@ -214,7 +216,9 @@ class CellPlayer:
         doubted = trigger.counters["in_doubt"] > doubts
         assert doubted == self._has_seen("in_doubt"), "the counter and the event `in_doubt` disagree"
         waited = was_leased and self._has_seen("in_progress")
-        outcome = Outcome(waited=waited, asked=self._was_asked, doubted=doubted, runs=tuple(self._runs))
+        outcome = Outcome(
+            waited=waited, asked=self._was_asked, doubted=doubted, runs=tuple(self._runs), answers=tuple(self._answers)
+        )
         if self._verbs()[settled] is not Verb.ACCEPT:
             return outcome._replace(end="returned")
         if letters := self._broker.waiting(ERROR_QUEUE)[dead_letters:]:

@@ -40,6 +40,7 @@ class Cell(NamedTuple):
     history_unavailable: Literal["suspend", "run", "resolver", "in_doubt"] = "suspend"
     non_persistent: Literal["check", "read_ahead", "bypass"] = "check"
     body_check: Literal[None, True, False] = None
+    on_duplicate: Literal[False, True] = False
     persistent: Literal[True, False] = True
     key: Literal["uuid", "message_id", "id_from"] = "uuid"
     form: Literal["plain", "async", "concurrent", "batch", "micro_batch", "order_by", "transacted", "shared_transaction"] = "plain"
@@ -82,13 +83,14 @@ class Outcome(NamedTuple):
     """Whether the counter and the event `in_doubt` reported the message."""
     runs: tuple[str, ...] = ()
     """The `delivery.status` of each handler call."""
+    answers: tuple[str, ...] = ()
+    """The `delivery.status` of each call of `on_duplicate`."""
     end: End = "acknowledged"
     reason: str | None = None
     """The reason for which the message was parked or dead-lettered."""
 
 
 NEW = Outcome(runs=("new",))
-DUPLICATE = Outcome()
 COPY = Outcome(end="counted_as_copy")
 
 
@@ -124,7 +126,7 @@ def by_entry(cell: Cell) -> Outcome:
         case "retrying" | "requeued":
             return NEW
         case "completed" | "dead_lettered":
-            return DUPLICATE
+            return duplicate(cell)
         case "parked":
             return COPY
         case "running" | "just_crashed":
@@ -159,12 +161,16 @@ def ask_resolver(cell: Cell, reason: str) -> Outcome:
         case "new":
             outcome = NEW
         case "duplicate":
-            outcome = DUPLICATE
+            outcome = duplicate(cell)
         case "in_doubt":
             outcome = in_doubt(cell, "resolver")
         case "raises":
             outcome = in_doubt(cell, "resolver_failed")
     return outcome._replace(asked=True)
+
+
+def duplicate(cell: Cell) -> Outcome:
+    return Outcome(answers=("duplicate",) if cell.on_duplicate else ())
 
 
 def in_doubt(cell: Cell, reason: str) -> Outcome:
@@ -185,7 +191,8 @@ def in_doubt(cell: Cell, reason: str) -> Outcome:
 
 def park(cell: Cell, reason: str) -> Outcome:
     """Park a message. If it was classified without the history, it now meets its entry, which may settle the doubt."""
-    if cell.reuses_id or reason == "in_progress" or cell.entry in ("none", "abandoned", "retrying"):
+    is_open = cell.entry in ("none", "abandoned", "retrying") or (cell.entry == "requeued" and cell.skips_history)
+    if cell.reuses_id or reason == "in_progress" or is_open:
         return Outcome(end="parked", reason=reason)
     return by_entry(cell)
 
@@ -209,7 +216,7 @@ def expect_all(cell: Cell) -> dict[str, Outcome]:
 def expect_requeues(cell: Cell, first: Outcome) -> dict[str, Outcome]:
     """Return the outcomes of requeuing one dead letter twice."""
     if first.reason == "id_reused":
-        return {"requeue": NEW, "second requeue": DUPLICATE}
+        return {"requeue": NEW, "second requeue": duplicate(cell)}
     requeued = after(cell, first)
     # A dead letter overrides an abandoned run only if its worker saw that the run was abandoned.
     if requeued.entry == "abandoned" and first.reason != "in_progress" and not cell.continues_in_outage:
