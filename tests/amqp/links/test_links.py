@@ -503,11 +503,28 @@ def test_unsubscribe_without_client_id_looks_up_global_shared_subscription(peer:
 def test_unsubscribe_ignores_non_durable_consumer_with_same_name(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, client_id="me")
     client.receive(destination=Topic("t"), kind="shared", name="sub")
-    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, described(0x28, encode_list([text("t")])))
+    sources = [described(0x28, encode_list([text("t")])), NULL]
+    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, sources.pop(0))
     client.session.unsubscribe("sub", client.deadline())
     del peer.on[ATTACH]
     client.receive(destination=Topic("t"), kind="shared_durable", name="sub")
     with pytest.raises(IllegalStateError, match="a consumer open"):
+        client.session.unsubscribe("sub", client.deadline())
+
+
+def test_unsubscribe_raises_if_artemis_silently_keeps_the_subscription(peer: Peer, connect: Connect) -> None:
+    client = connect(peer.url, client_id="me")
+    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, described(0x28, encode_list([text("t")])))
+    with pytest.raises(IllegalStateError, match="lacks the permission"):
+        client.session.unsubscribe("sub", client.deadline())
+
+
+def test_unsubscribe_raises_if_the_detach_reports_a_refusal(peer: Peer, connect: Connect) -> None:
+    client, links = connect(f"{peer.url}?provider=activemq", client_id="me"), []
+    source = described(0x28, encode_list([text("t")]))
+    peer.on[ATTACH] = lambda conversation, frame: links.append(attach(conversation, frame, source=source))
+    peer.on[DETACH] = lambda conversation, _: conversation.detach(links[0], error("amqp:unauthorized-access"))
+    with pytest.raises(ConfigurationError, match="refused to delete the subscription 'sub'"):
         client.session.unsubscribe("sub", client.deadline())
 
 
