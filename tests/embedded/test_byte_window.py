@@ -89,7 +89,7 @@ def test_buffered_bytes_never_exceed_window(
     while len(seen) < len(sizes):
         wait_until(lambda: intake.queue)
         assert fits(intake), intake.counters
-        taken = intake.take(3)
+        taken = intake.check_out(3)
         intake.handing_over(taken)
         seen += [str(arrival.content.body()).split(":")[0] for arrival in taken]
         assert {arrival.delivery_count for arrival in taken} <= {1}, "nobody has seen it before"

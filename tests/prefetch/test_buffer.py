@@ -178,7 +178,7 @@ def test_unsettled_messages_count_toward_trigger_window() -> None:
     buffer = create_buffer(window=4, refill=100, counts_unsettled=True)
     assert buffer.plan_request() == 4
     buffer.add([arrival(number) for number in range(4)], 0.0)
-    taken, _ = buffer.take(3, wall=0.0)
+    taken, _ = buffer.check_out(3, wall=0.0)
     assert buffer.plan_request() == 0
     assert buffer.forget(taken) == (3, 3)
     assert buffer.plan_request() == 3
@@ -200,14 +200,14 @@ def test_zero_window_requests_one_message_at_a_time() -> None:
 def test_take_returns_expired_messages_separately() -> None:
     buffer = create_buffer()
     buffer.add([arrival(1, expires_at=5.0), arrival(2), arrival(3, expires_at=50.0)], 0.0)
-    taken, expired = buffer.take(5, wall=10.0)
+    taken, expired = buffer.check_out(5, wall=10.0)
     assert (bodies(taken), bodies(expired), buffer.expired) == (["2", "3"], ["1"], 1)
 
 
 def test_put_back_keeps_the_order() -> None:
     buffer = create_buffer()
     buffer.add([arrival(number) for number in range(5)], 0.0)
-    taken, _ = buffer.take(3, wall=0.0)
+    taken, _ = buffer.check_out(3, wall=0.0)
     buffer.put_back(taken)
     assert bodies(buffer.queue) == ["0", "1", "2", "3", "4"]
     assert not buffer.checked_out
@@ -277,8 +277,8 @@ class BufferMachine(RuleBasedStateMachine):
             self.model += [message.tag for message in batch]
 
     @rule(limit=st.integers(1, 5))
-    def take(self, limit: int) -> None:
-        taken, _ = self.buffer.take(limit, wall=0.0)
+    def check_out(self, limit: int) -> None:
+        taken, _ = self.buffer.check_out(limit, wall=0.0)
         assert [message.tag for message in taken] == self.model[:limit]
         del self.model[:limit]
         self.checked_out += taken

@@ -48,7 +48,7 @@ def test_intake_has_no_demand_before_start_or_after_stop(receiver: Any, create_i
     intake.start()
     assert receiver.requests == [4]
     intake.stop()
-    intake.settle(intake.take(1), ACCEPT)
+    intake.settle(intake.check_out(1), ACCEPT)
     assert receiver.requests == [4]
 
 
@@ -58,7 +58,7 @@ def test_one_request_is_sent_per_refill_threshold(receiver: Any, create_intake: 
     intake.start()
     for _ in range(16):
         receiver.put()
-    taken = [intake.take(1)[0] for _ in range(8)]
+    taken = [intake.check_out(1)[0] for _ in range(8)]
     assert receiver.requests == [8, 2, 2, 2, 2]
     intake.settle(taken, ACCEPT)
     assert intake.counters.requests_sent == 5
@@ -70,7 +70,7 @@ def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, create_in
     intake = create_intake(window=1000, window_bytes=100_000)
     intake.start()
     receiver.put(size=50)
-    intake.take(1)
+    intake.check_out(1)
     assert (receiver.requests, receiver.withdrawn) == ([1, 1000], []), "by the size of what came"
     receiver.put(size=60_000)
     assert receiver.withdrawn == [999]
@@ -79,7 +79,7 @@ def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, create_in
         receiver.put(size=60_000)
     assert intake.buffered == 1, "one more of these would be too many bytes"
     seen: list[Any] = []
-    while (taken := intake.take(1)) and len(seen) < 10:
+    while (taken := intake.check_out(1)) and len(seen) < 10:
         seen += bodies(taken)
         assert intake.counters.buffered_bytes <= 100_000
     assert seen == ["2", "3", "4", "5", "6", "7"], "nothing hangs"
@@ -115,7 +115,7 @@ def test_only_non_persistent_messages_are_acknowledged_on_arrival_as_one_batch(r
         receiver.put(persistent=persistent)
     intake.start()
     assert receiver.settled == [(["1", "2", "4"], "accept")]
-    assert bodies(intake.take(4)) == ["1", "2", "3", "4"]
+    assert bodies(intake.check_out(4)) == ["1", "2", "3", "4"]
     assert intake.counters.taken == 3
 
 
@@ -125,7 +125,7 @@ def test_unsettled_messages_count_toward_trigger_window(receiver: Any, create_in
     intake.start()
     for _ in range(8):
         receiver.put()
-    taken = intake.take(4)
+    taken = intake.check_out(4)
     assert (receiver.requests, intake.buffered) == ([4], 0)
     intake.settle(taken, ACCEPT)
     assert (receiver.requests, intake.buffered) == ([4, 4], 4)
@@ -135,7 +135,7 @@ def test_settling_twice_counts_once(receiver: Any, create_intake: IntakeFactory)
     intake = create_intake()
     intake.start()
     receiver.put()
-    taken = intake.take(1)
+    taken = intake.check_out(1)
     intake.settle(taken, RELEASE)
     intake.settle(taken, RELEASE)
     assert intake.counters.released == 1
@@ -151,7 +151,7 @@ def test_trigger_counters_track_delivered_released_and_held(receiver: Any, creat
     intake.start()
     for _ in range(5):
         receiver.put()
-    first, second, third, fourth = intake.take(4)
+    first, second, third, fourth = intake.check_out(4)
     intake.handing_over([first])
     intake.settle([first], RETRY)
     intake.settle([second], ACCEPT)
@@ -160,7 +160,7 @@ def test_trigger_counters_track_delivered_released_and_held(receiver: Any, creat
     assert (counters.delivered, counters.released, counters.held, counters.buffered) == (2, 1, 1, 1)
     assert balanced(intake)
     intake.put_back([fourth])
-    assert bodies(intake.take(5)) == ["4", "5"]
+    assert bodies(intake.check_out(5)) == ["4", "5"]
     assert balanced(intake)
 
 
@@ -168,7 +168,7 @@ def test_put_back_undoes_the_delivered_count(receiver: Any, create_intake: Intak
     intake = create_intake()
     intake.start()
     receiver.put()
-    taken = intake.take(1)
+    taken = intake.check_out(1)
     intake.handing_over(taken)
     intake.put_back(taken)
     assert (intake.counters.delivered, taken[0].handed_over) == (0, False)
@@ -184,7 +184,7 @@ def test_hand_over_of_persistent_messages_is_reported_only_to_backends_that_reco
     intake.start()
     receiver.put()
     receiver.put(persistent=False)
-    taken = intake.take(2)
+    taken = intake.check_out(2)
     intake.handing_over(taken)
     assert receiver.handed_over == (["1"] if records else [])
     assert all(arrival.handed_over for arrival in taken)
@@ -198,7 +198,7 @@ def test_expired_messages_are_settled_and_counted_but_not_delivered(receiver: An
     receiver.put(expires_at=clock.wall() + 5)
     receiver.put()
     clock.advance(6)
-    assert bodies(intake.take(2)) == ["2"]
+    assert bodies(intake.check_out(2)) == ["2"]
     assert receiver.settled == [(["1"], "expire")]
     assert balanced(intake)
 
@@ -211,7 +211,7 @@ def test_release_buffered_releases_kept_but_not_taken_messages(receiver: Any, cr
         receiver.put(persistent=persistent)
     assert intake.release_buffered() == 2
     assert receiver.settled[-1] == (["2", "4"], "release")
-    assert bodies(intake.take(5)) == ["1", "3"]
+    assert bodies(intake.check_out(5)) == ["1", "3"]
 
 
 @pytest.mark.rule("RA-16")
@@ -234,7 +234,7 @@ def test_close_can_keep_receiver_open_for_unsettled_messages(receiver: Any, crea
     intake = create_intake()
     intake.start()
     receiver.put()
-    taken = intake.take(1)
+    taken = intake.check_out(1)
     intake.close(None, keep_receiver=True)
     assert not receiver.closed
     intake.settle(taken, ACCEPT)
@@ -305,7 +305,7 @@ def test_timed_out_drain_renews_demand_for_messages_consumed_during_drain(receiv
         receiver.put()
 
     def slow(deadline: float | None) -> None:
-        intake.take(4)
+        intake.check_out(4)
         assert receiver.requests == [4]
         time_out()
 
@@ -337,7 +337,7 @@ def test_request_one_restores_demand_after_idle_release(receiver: Any, create_in
     assert intake.release_idle(None) == 1
     intake.request_one()
     receiver.put()
-    assert bodies(intake.take(5)) == ["2"]
+    assert bodies(intake.check_out(5)) == ["2"]
 
 
 def test_provider_that_cannot_drain_keeps_its_demand(receiver: Any, create_intake: IntakeFactory) -> None:
@@ -374,7 +374,7 @@ def test_on_arrival_is_called_only_when_buffer_was_empty(receiver: Any, create_i
     for _ in range(3):
         receiver.put()
     assert len(wakes) == 1
-    intake.take(3)
+    intake.check_out(3)
     receiver.put()
     assert len(wakes) == 2
 
@@ -388,7 +388,7 @@ def test_close_by_broker_drops_kept_messages_and_calls_on_closed(receiver: Any, 
     error = ConnectionLostError("gone")
     intake.closed(error)
     assert (errors, intake.closed_error, intake.ended) == ([error], error, True)
-    assert bodies(intake.take(3)) == ["2"]
+    assert bodies(intake.check_out(3)) == ["2"]
     assert balanced(intake)
 
 

@@ -21,7 +21,7 @@ class Lane:
         parts.context.declaration = Mock(serial=serial, concurrency=3, capacity=3, batch=1, rate_limit=None, batch_wait=0)
         parts.context.rate_limiter = None
         parts.context.stop_flags = Mock(discarding=False, stopping=False)
-        parts.context.intake = Mock(buffered=0, buffer=Mock(checked_out={}), take=lambda limit: self.buffer[:limit])
+        parts.context.intake = Mock(buffered=0, buffer=Mock(checked_out={}), check_out=lambda limit: self.buffer[:limit])
         parts.in_flight = Mock(order_key=None, replacing=False, running={})
         parts.settlements.is_releasing.return_value = False
         parts.claim_batcher = Mock(waiting=self.submitted, submit=self.submitted.extend, submit_parked=self.submitted.extend)
