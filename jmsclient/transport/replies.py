@@ -60,14 +60,15 @@ def vendor_properties(destination: Destination) -> list[tuple[str, str]]:
 
 
 def note_temporary(error: JmsClientError) -> None:
-    """Record that the error is from a send to a temporary destination. A note keeps the class, which applications catch."""
+    """Record that the error is from a send to a temporary destination. An attribute keeps the class, which applications catch."""
     if not concerns_temporary(error):
+        vars(error)["concerns_temporary"] = True
         error.add_note(_TEMPORARY_NOTE)
 
 
 def concerns_temporary(error: BaseException | None) -> bool:
     """Return whether `note_temporary` was called for the error or one of its causes."""
-    return error is not None and (_TEMPORARY_NOTE in getattr(error, "__notes__", ()) or concerns_temporary(error.__cause__))
+    return error is not None and (getattr(error, "concerns_temporary", False) or concerns_temporary(error.__cause__))
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jmsclient.history.entries import Entry, Reply
+from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId
 from jmsclient.trigger.execution.dead_letters import failed_run
 from jmsclient.trigger.policies.disposal import Disposal
@@ -29,7 +30,7 @@ class EarlierKeyPolicy:
         disposal: Disposal,
         *,
         claim_again: Callable[[WorkItem], PolicySteps],
-        in_doubt: Callable[[WorkItem, str], PolicySteps],
+        in_doubt: Callable[[WorkItem, InDoubtReason], PolicySteps],
     ) -> None:
         self._declaration = context.declaration
         self._disposal = disposal

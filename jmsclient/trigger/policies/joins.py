@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from jmsclient.history.entries import Reply, State
 from jmsclient.message.envelope import encode
+from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
 from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
@@ -31,7 +32,7 @@ class JoinPolicy:
         disposal: Disposal,
         failure_policy: FailurePolicy,
         *,
-        in_doubt: Callable[[WorkItem, str], PolicySteps],
+        in_doubt: Callable[[WorkItem, InDoubtReason], PolicySteps],
         on_set_complete: Callable[[], None],
     ) -> None:
         self._context = context

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 
 from jmsclient.history.commands import Entry, State, Status
-from jmsclient.trigger.decision import RAN_IN_DOUBT
+from jmsclient.trigger.decision import RAN_IN_DOUBT, InDoubtReason
 from jmsclient.trigger.execution.dead_letters import failed_run
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.state.context import TriggerContext
@@ -63,7 +63,7 @@ class RerunReporter:
         else:
             self._report_in_doubt(item, "abandoned")
 
-    def _report_in_doubt(self, item: WorkItem, reason: str) -> None:
+    def _report_in_doubt(self, item: WorkItem, reason: InDoubtReason) -> None:
         item.status = Status.IN_DOUBT
         self._counters.in_doubt += 1
         emit = self._log.emit_throttled if item.entry is None else self._log.emit  # a data loss can put every message In Doubt

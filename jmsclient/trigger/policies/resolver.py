@@ -15,6 +15,7 @@ from jmsclient.trigger.decision import (
     AskResolver,
     Decision,
     InDoubt,
+    InDoubtReason,
 )
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -25,7 +26,7 @@ def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision:
     is_routine = pending_decision.reason == "history_lost" and context.declaration.in_doubt == "run"
     emit = context.log.emit_throttled if is_routine else context.log.emit
 
-    def report_failure(name: str, text: str, error: BaseException | None = None) -> InDoubt:
+    def report_failure(name: InDoubtReason, text: str, error: BaseException | None = None) -> InDoubt:
         context.counters.resolver_errors += 1
         emit(name, item, logging.ERROR, text, error=error)
         return InDoubt(name)
