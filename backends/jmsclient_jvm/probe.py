@@ -92,8 +92,8 @@ class _Experiment:
 
     def receive_one(self) -> Arrival:
         timeout = RECEIVE_TIMEOUT + self.redelivery_wait
-        for arrival in self.receive(1, timeout):
-            return arrival
+        if arrivals := self.receive(1, timeout):
+            return arrivals[0]
         raise RequestTimeoutError(f"no message arrived within {timeout:.0f} s")
 
     @contextmanager

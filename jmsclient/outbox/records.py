@@ -63,8 +63,8 @@ class MessageOptions(TypedDict, total=False):
 
 def new_content(destination: Destination, body: object, options: Mapping[str, Any], clock: Clock = SYSTEM_CLOCK) -> PlainContent:
     """Build a message from `MessageOptions`. Raises TypeError, ConfigurationError or MessageFormatError."""
-    for unknown in options.keys() - MessageOptions.__annotations__.keys():
-        raise TypeError(f"send() has no argument {unknown}=")
+    if unknown := options.keys() - MessageOptions.__annotations__.keys():
+        raise TypeError(f"send() has no argument {min(unknown)}=")
     headers: dict[str, Any] = {name: options.get(name) for name in _HEADERS}
     kind = options.get("kind")
     message = with_overrides(body, **headers) if isinstance(body, Message) and kind is None else Message(body, kind=kind, **headers)
