@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from jmsclient.events import logger_of
+from jmsclient.events import Event, logger_of, subscribe
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
@@ -83,6 +83,15 @@ def _close_in_memory_brokers() -> Iterator[None]:
     for broker in list(registry._brokers.values()):
         if broker.store is None:
             close_broker(broker)
+
+
+@pytest.fixture
+def events() -> Iterator[list[Event]]:
+    """Collect all events that are emitted during the test, in order."""
+    emitted: list[Event] = []
+    unsubscribe = subscribe(emitted.append)
+    yield emitted
+    unsubscribe()
 
 
 @pytest.fixture(scope="session")

@@ -16,14 +16,18 @@ class Order:
     cents: int
 
 
+def report(*words: object) -> None:
+    print(*words, flush=True)
+
+
 @worker.trigger("prices")
 def show_price(price: str) -> None:
-    print("price", price, flush=True)
+    report("price", price)
 
 
 @worker.trigger("telemetry")
 def show_reading(reading: str) -> None:
-    print("reading", reading, flush=True)
+    report("reading", reading)
 
 
 @worker.trigger("orders")
@@ -31,7 +35,7 @@ def charge(order: Order) -> None:
     PAYMENTS.mkdir(exist_ok=True)
     payment = PAYMENTS / str(order.id)
     payment.write_text("pending")
-    print("charged", order.cents, "cents for order", order.id, flush=True)
+    report("charged", order.cents, "cents for order", order.id)
     payment.write_text("paid")
 
 

@@ -1,7 +1,6 @@
 """Run with `pytest examples/shop`. The tests need neither a broker nor Redis."""
 
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -25,9 +24,9 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def printed(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    """Record the handlers' calls. Each prints one line."""
-    monkeypatch.setattr("shop_service.print", spy := Mock(), raising=False)
+def report(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Record the handlers' calls. Each reports one line."""
+    monkeypatch.setattr("shop_service.report", spy := Mock())
     return spy
 
 
@@ -46,12 +45,12 @@ def test_a_new_order_is_charged(jms: Jms, history: RedisHistory) -> None:
     assert (PAYMENTS / "17").read_text() == "paid"
 
 
-def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, report: Mock) -> None:
     jms.run(worker, history=history)
     jms.send("orders", ORDER)
     jms.send("orders", ORDER)
     jms.settled()
-    assert printed.call_count == 1
+    assert report.call_count == 1
 
 
 @pytest.mark.parametrize(
@@ -60,7 +59,7 @@ def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, printed: Mock) 
     ids=["new", "duplicate", "in_doubt"],
 )
 def test_the_resolver_decides_after_a_crash(
-    jms: Jms, history: RedisHistory, printed: Mock, payment: str | None, charges: int, parked: int
+    jms: Jms, history: RedisHistory, report: Mock, payment: str | None, charges: int, parked: int
 ) -> None:
     # A killed worker leaves a claim whose lease runs out, and perhaps a payment.
     history.claim("queue:///orders", "17", source="key", lease=0.001)
@@ -69,42 +68,43 @@ def test_the_resolver_decides_after_a_crash(
     jms.run(worker, history=history)
     jms.send("orders", ORDER)
     jms.settled()
-    assert (printed.call_count, len(jms.in_doubt)) == (charges, parked)
+    assert (report.call_count, len(jms.in_doubt)) == (charges, parked)
 
 
-def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, printed: Mock) -> None:
+def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, report: Mock) -> None:
     jms.send("prices", "tea 450", persistent=False)
     with connect(jms.url) as connection:  # closes without an acknowledgement, like a crashed worker
         assert connection.create_session(AcknowledgeMode.CLIENT).create_consumer("prices").receive(timeout=30)
     jms.run(worker, history=history)
     jms.settled()
-    assert (printed.call_count, len(jms.in_doubt)) == (1, 0)
+    assert (report.call_count, len(jms.in_doubt)) == (1, 0)
 
 
-def stop_during_the_first_of_five(jms: Jms, history: RedisHistory, printed: Mock, queue: str) -> int:
+def stop_during_the_first_of_five(jms: Jms, history: RedisHistory, report: Mock, queue: str) -> int:
     """Return the number of messages that the stop discarded."""
-    running = threading.Event()
+    running, stop_requested = threading.Event(), threading.Event()
 
-    def work_slowly(*_: object, **__: object) -> None:
-        if not running.is_set():
-            running.set()
-            time.sleep(1)  # the stop arrives during the first call
+    def work_until_the_stop(*_: object) -> None:
+        running.set()
+        assert stop_requested.wait(30)
 
-    printed.side_effect = work_slowly
+    report.side_effect = work_until_the_stop
     for number in range(5):
         jms.send(queue, str(number), persistent=False)
     jms.run(worker, history=history)
     assert running.wait(30)
+    worker.request_stop()
+    stop_requested.set()
     return sum(trigger.discarded for trigger in worker.stop().triggers)
 
 
-def test_deliver_all_handles_the_buffer(jms: Jms, history: RedisHistory, printed: Mock) -> None:
-    assert stop_during_the_first_of_five(jms, history, printed, "prices") == 0
-    assert printed.call_count > 1
+def test_deliver_all_handles_the_buffer(jms: Jms, history: RedisHistory, report: Mock) -> None:
+    assert stop_during_the_first_of_five(jms, history, report, "prices") == 0
+    assert report.call_count > 1
     # A slow handler reads only a little ahead, so the other prices are still on the queue.
-    assert printed.call_count + len(jms.messages("prices")) == 5
+    assert report.call_count + len(jms.messages("prices")) == 5
 
 
-def test_deliver_current_discards_the_buffer(jms: Jms, history: RedisHistory, printed: Mock) -> None:
-    assert stop_during_the_first_of_five(jms, history, printed, "telemetry") == 4
-    assert printed.call_count == 1
+def test_deliver_current_discards_the_buffer(jms: Jms, history: RedisHistory, report: Mock) -> None:
+    assert stop_during_the_first_of_five(jms, history, report, "telemetry") == 4
+    assert report.call_count == 1

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from jmsclient import aio, events
+from jmsclient import aio
 from jmsclient.testing import ScriptedBackend
 from tests.support.aio import store_owner_process
 
@@ -75,11 +75,3 @@ def backend() -> Iterator[ScriptedBackend]:
     with ScriptedBackend() as backend:
         yield backend
     assert backend.violations == []
-
-
-@pytest.fixture
-def recorded_events() -> Iterator[list[events.Event]]:
-    recorded: list[events.Event] = []
-    unsubscribe = events.subscribe(recorded.append)
-    yield recorded
-    unsubscribe()

@@ -21,12 +21,12 @@ from tests.support.waiting import async_wait_until
 
 @pytest.mark.rule("IF-41")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, recorded_events: list[Event], prefetch: int) -> None:
+async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, events: list[Event], prefetch: int) -> None:
     async with aio.connect(backend.url + RECONNECT_QUERY) as connection, connection.create_session() as session:
         producer, consumer = await session.create_producer("q"), await session.create_consumer("q", prefetch=prefetch)
         receiving = asyncio.create_task(consumer.receive())
         await async_wait_until(lambda: backend.demand("q"))
-        await begin_outage(backend, recorded_events)
+        await begin_outage(backend, events)
         sending = producer.send("a")
         opening = asyncio.gather(*[connection.create_session() for _ in range(50)])  # more calls than the pool has threads
         assert await consumer.receive(0.01) is None
@@ -36,7 +36,7 @@ async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, rec
 
 
 @pytest.mark.rule("IF-28")
-async def test_connection_loss_rolls_back_transaction(backend: ScriptedBackend, recorded_events: list[Event]) -> None:
+async def test_connection_loss_rolls_back_transaction(backend: ScriptedBackend, events: list[Event]) -> None:
     backend.deliver("q", "a")
     async with (
         aio.connect(backend.url + RECONNECT_QUERY) as connection,
@@ -44,7 +44,7 @@ async def test_connection_loss_rolls_back_transaction(backend: ScriptedBackend, 
     ):
         consumer = await session.create_consumer("q")
         await consumer.receive()
-        await begin_outage(backend, recorded_events)
+        await begin_outage(backend, events)
         with pytest.raises(TransactionRolledBackError):
             await session.commit()
         backend.refuse_connect(None)

@@ -220,9 +220,7 @@ async def test_failed_send_that_was_not_awaited_fails_the_commit(
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("refused", [False, True])
-async def test_cancelled_commit_completes_and_logs_failure(
-    backend: ScriptedBackend, recorded_events: list[Event], refused: bool
-) -> None:
+async def test_cancelled_commit_completes_and_logs_failure(backend: ScriptedBackend, events: list[Event], refused: bool) -> None:
     async with aio.connect(backend.url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         await (await session.create_producer("q")).send("a")
         backend.refuse_commits(TransactionRolledBackError("no") if refused else None)
@@ -230,7 +228,7 @@ async def test_cancelled_commit_completes_and_logs_failure(
         await asyncio.sleep(0)
         await cancel(task)
         await session.rollback()  # runs after the cancelled commit
-    assert (len(backend.waiting("q")), len(named(recorded_events, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
+    assert (len(backend.waiting("q")), len(named(events, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
 
 
 async def test_send_runs_done_callbacks_like_any_future(producer: aio.MessageProducer) -> None:

@@ -85,14 +85,12 @@ async def test_sends_blocked_by_quota_do_not_delay_acknowledge_or_close(
 
 
 @pytest.mark.rule("IF-44")
-async def test_sends_waiting_for_reconnect_use_no_thread_and_allow_close(
-    backend: ScriptedBackend, recorded_events: list[Event]
-) -> None:
+async def test_sends_waiting_for_reconnect_use_no_thread_and_allow_close(backend: ScriptedBackend, events: list[Event]) -> None:
     connection = await aio.connect(backend.url + RECONNECT_QUERY, request_timeout=3600)
     session = await connection.create_session()
     producers, consumer = [await session.create_producer("q") for _ in range(100)], await session.create_consumer("q")
     await asyncio.gather(*[producer.send("opens the link") for producer in producers[:50]])
-    await begin_outage(backend, recorded_events)
+    await begin_outage(backend, events)
     with no_thread_waits():
         sends = [producer.send("a") for producer in producers]
         assert await consumer.receive(0.01) is None

@@ -9,20 +9,10 @@ from typing import Any
 import pytest
 
 import jmsclient
-from jmsclient import events
 from jmsclient_amqp.administration.queue_check import QueueCheck
 from tests.support.amqp.peer import Peer
 from tests.support.amqp.transport import Client
 from tests.support.brokers.proxy import Proxy
-
-
-@pytest.fixture
-def emitted() -> Iterator[list[events.Event]]:
-    """The events emitted during the test."""
-    recorded: list[events.Event] = []
-    unsubscribe = events.subscribe(recorded.append)
-    yield recorded
-    unsubscribe()
 
 
 @pytest.fixture(params=["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"], scope="module")

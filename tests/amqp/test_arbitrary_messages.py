@@ -91,7 +91,7 @@ SETUPS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("setup", SETUPS)
-def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, emitted, tmp_path, setup, seed):
+def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, events, tmp_path, setup, seed):
     rng = random.Random(f"{setup} {seed}")
     peer.product, peer.credit = "generic", 10 * MESSAGES
     if setup == "parked":
@@ -108,11 +108,11 @@ def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, emitted, tmp
     def deliver(raw):
         """Send one message, and return the names of the events up to its settlement."""
         number = broker.delivered
-        emitted.clear()
+        events.clear()
         broker.transfer(broker.receiving_link(), raw)
         ends = {"left_on_queue", "pipeline_failed", "dead_letter_failed"}
-        broker.wait_for(lambda: broker.ended or number in outcomes(broker) or ends & {event.name for event in emitted}, repr(raw))
-        return {event.name for event in emitted}
+        broker.wait_for(lambda: broker.ended or number in outcomes(broker) or ends & {event.name for event in events}, repr(raw))
+        return {event.name for event in events}
 
     with worker:
         broker = peer.last
@@ -122,7 +122,7 @@ def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, emitted, tmp
             raw = message(rng, number)
             expired = trigger.buffer["expired"]
             names = deliver(raw)
-            context = f"{[event.text for event in emitted]} after {raw!r}"
+            context = f"{[event.text for event in events]} after {raw!r}"
             assert not names & {"pipeline_failed", "dead_letter_failed"}, context
             if "dead_lettered" in names:
                 copies = broker.frames_of(TRANSFER)

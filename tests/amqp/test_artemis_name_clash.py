@@ -34,7 +34,7 @@ def test_send_to_a_queue_with_the_name_of_a_topic_without_subscribers_is_refused
         assert connection.create_session().create_consumer(name).receive(TIMEOUT).body == "order"
 
 
-def test_outbox_keeps_a_message_for_a_queue_with_a_topics_name(artemis_url, tmp_path, emitted):
+def test_outbox_keeps_a_message_for_a_queue_with_a_topics_name(artemis_url, tmp_path, events):
     name = "t" + secrets.token_hex(4)
     with connect(artemis_url) as connection, closing(Outbox(f"sqlite:{tmp_path}/shop.db")) as outbox:
         outbox.create_tables()
@@ -42,5 +42,5 @@ def test_outbox_keeps_a_message_for_a_queue_with_a_topics_name(artemis_url, tmp_
         with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
             outbox.send(name, "order", connection=database)
         with subscriber, outbox.relay(connection):
-            wait_until(lambda: any("not a queue but a topic" in event.text for event in emitted))
+            wait_until(lambda: any("not a queue but a topic" in event.text for event in events))
         assert outbox.backlog()

@@ -93,7 +93,7 @@ def test_retry_to_topic_publishes_and_keeps_dead_letter(artemis_url, name):
     ("broker", "errors"),
     [("artemis", "absent.{0}"), ("broker_j", "amq.direct/{0}"), ("classic", "topic:///{0}"), ("rabbitmq4", "topic:///{0}")],
 )
-def test_error_destination_without_queue_falls_back_to_default(request, name, emitted, broker, errors):
+def test_error_destination_without_queue_falls_back_to_default(request, name, events, broker, errors):
     url, errors = request.getfixturevalue(f"{broker}_url"), errors.format(name)
     with connect(url) as connection:
         default = connection._core.transport.error_destination
@@ -102,7 +102,7 @@ def test_error_destination_without_queue_falls_back_to_default(request, name, em
         with failing_worker(url, name, error_destination=errors) as worker:
             send(url, name)
             wait_until(lambda: count(worker, "dead_lettered"))
-    assert any(event.name == "error_destination_refused" for event in emitted)
+    assert any(event.name == "error_destination_refused" for event in events)
     CliRunner().invoke(retry, ["--url", url, "--queue", default.name, "--from", name], catch_exceptions=False)
     assert receive_all(url, name) == ["order"]
 
@@ -118,11 +118,11 @@ def rabbit(request):
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_worker_without_send_permission_parks_or_keeps_message(rabbit, name, emitted, tmp_path, durable):
+def test_worker_without_send_permission_parks_or_keeps_message(rabbit, name, events, tmp_path, durable):
     send(rabbit.url, name)
     url = f"amqp://read-only:s3cret@127.0.0.1:{urlsplit(rabbit.url).port}"
     with failing_worker(url, name, f"sqlite:{tmp_path}/history.db" if durable else None) as worker:
-        wait_until(lambda: count(worker, "parked") if durable else sum(event.name == "dead_letter_failed" for event in emitted) > 1)
+        wait_until(lambda: count(worker, "parked") if durable else sum(event.name == "dead_letter_failed" for event in events) > 1)
         assert (count(worker, "failed"), count(worker, "dead_lettered")) == (1, 0)
     if not durable:
         assert receive_all(rabbit.url, name) == ["order"]

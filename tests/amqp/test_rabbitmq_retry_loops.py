@@ -144,11 +144,11 @@ def test_oversized_dead_letter_is_parked_with_reason(url, channel, tmp_path):
     assert str(MAX_MESSAGE_SIZE) in content.properties()["JMS_jmsclient_copy_refused"]
 
 
-def test_oversized_dead_letter_is_held_without_durable_history(url, channel, emitted):
+def test_oversized_dead_letter_is_held_without_durable_history(url, channel, events):
     name = declare_loop(channel, "classic")
     publish_largest(channel, name)
     with failing_worker(url, name, error_destination=f"{name}.failed"):
-        wait_until(lambda: texts(emitted, "dead_letter_failed"))
+        wait_until(lambda: texts(events, "dead_letter_failed"))
         take(channel, f"{name}.failed", "small")
-    assert "durable history" in texts(emitted, "error_destination_refused")[-1]
+    assert "durable history" in texts(events, "error_destination_refused")[-1]
     take(channel, name, "large")

@@ -154,14 +154,14 @@ def stream(channel, name):
         (None, "d", True),
     ],
 )
-def test_stream_starts_at_offset_or_warns(connection, channel, stream, emitted, offset, expected, warns):
+def test_stream_starts_at_offset_or_warns(connection, channel, stream, events, offset, expected, warns):
     consumer = connection.create_session().create_consumer(Queue(stream, offset=offset))
     publish(channel, "", stream, "d")
     assert "".join(consumer.receive(20).body for _ in expected) == expected
-    assert bool(texts(emitted, "stream_position")) == warns
+    assert bool(texts(events, "stream_position")) == warns
 
 
-def test_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, emitted):
+def test_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, events):
     session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
     consumer = session.create_consumer(f"{stream}?offset=first")
     assert consumer.receive(20).body == "a"
@@ -173,11 +173,11 @@ def test_stream_redelivers_only_unacknowledged_messages(connection, channel, str
     publish(channel, "", stream, "d")
     messages = [consumer.receive(20) for _ in range(3)]
     assert [(message.body, message.delivery_count) for message in messages] == [("a", 3), ("c", 1), ("d", 1)]
-    assert not texts(emitted, "stream_position")
+    assert not texts(events, "stream_position")
 
 
 @pytest.mark.parametrize("bodies", ["d", "defg"])
-def test_recreated_stream_is_read_from_its_beginning(connection, channel, stream, emitted, bodies):
+def test_recreated_stream_is_read_from_its_beginning(connection, channel, stream, events, bodies):
     consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
     assert [consumer.receive(20).body for _ in "abc"] == list("abc")
     channel.queue_delete(stream)
@@ -185,7 +185,7 @@ def test_recreated_stream_is_read_from_its_beginning(connection, channel, stream
     reconnect(connection._core.transport)
     publish(channel, "", stream, *bodies)
     assert "".join(consumer.receive(20).body for _ in bodies) == bodies
-    assert ["created again" in text for text in texts(emitted, "stream_position")] == [True]
+    assert ["created again" in text for text in texts(events, "stream_position")] == [True]
 
 
 def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tmp_path):
@@ -205,7 +205,7 @@ def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tm
     assert "".join(ran) == "abbcde"
 
 
-def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, emitted):
+def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, events):
     with channel_to(rabbitmq42.url) as channel, connect(rabbitmq42.url) as early, ThreadPoolExecutor() as pool:
         channel.exchange_declare(name, "topic")
         channel.queue_declare(name, durable=True)
@@ -224,9 +224,9 @@ def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, emitted
                     early.create_session().create_producer(queue, send_timeout=0.5).send("never")
             with pytest.raises(ResourceAllocationError, match="blocks publishers"):
                 early.create_session().create_consumer(f"{name}-missing")
-            emitted.clear()
+            events.clear()
             waiting = pool.submit(early.create_session().create_producer(name, send_timeout=120).send, "c")
-            wait_until(lambda: any("a send" in text for text in texts(emitted, "blocked")))
+            wait_until(lambda: any("a send" in text for text in texts(events, "blocked")))
         finally:
             rabbitmq42.evaluate("rabbit_alarm:clear_alarm({resource_limit,memory,node()}).")
         waiting.result(20)

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 import jmsclient
-from jmsclient import AcknowledgeMode, events
+from jmsclient import AcknowledgeMode
 from jmsclient.errors import ConfigurationError, TransactionRolledBackError
+from jmsclient.events import Event
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.real
@@ -53,9 +54,7 @@ def remaining_bodies(url: str, *queues: str) -> list[str | None]:
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
-def test_client_mode_listener_resumes_after_broker_restart(
-    artemis: Any, queue: str, restarts: int, emitted: list[events.Event]
-) -> None:
+def test_client_mode_listener_resumes_after_broker_restart(artemis: Any, queue: str, restarts: int, events: list[Event]) -> None:
     sent = fill(artemis.url, queue)
     seen: list[str | None] = []
     acknowledged: list[str | None] = []
@@ -80,7 +79,7 @@ def test_client_mode_listener_resumes_after_broker_restart(
         wait_until(lambda: set(seen) == set(sent))
         wait_until(lambda: acknowledged[-1:] == seen[-1:])
         assert connection._core.failure is None
-    names = Counter(event.name for event in emitted)
+    names = Counter(event.name for event in events)
     assert names["link_back"] == names["link_lost"] >= 1
     twice = {message_id for message_id, count in Counter(seen).items() if count > 1}
     # Artemis writes acknowledgements to its journal with a delay, so one or two acknowledged messages may be redelivered too.
@@ -91,7 +90,7 @@ def test_client_mode_listener_resumes_after_broker_restart(
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
 def test_trigger_with_history_runs_each_message_once_across_restarts(
-    artemis: Any, queue: str, restarts: int, tmp_path: Path, emitted: list[events.Event]
+    artemis: Any, queue: str, restarts: int, tmp_path: Path, events: list[Event]
 ) -> None:
     sent = fill(artemis.url, queue)
     ran: list[str | None] = []
@@ -113,11 +112,11 @@ def test_trigger_with_history_runs_each_message_once_across_restarts(
         assert trigger.running
     assert Counter(ran) == Counter(sent)  # the history classified each redelivery as a Duplicate
     assert remaining_bodies(artemis.url, f"{queue}.dead") == []
-    assert [event.name for event in emitted if event.name == "in_doubt"] == []
+    assert [event.name for event in events if event.name == "in_doubt"] == []
 
 
 @pytest.mark.timeout(90)
-def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, emitted: list[events.Event]) -> None:
+def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, events: list[Event]) -> None:
     sent = fill(artemis.url, queue)
     with jmsclient.connect(f"{artemis.url}?idle_timeout=2", request_timeout=5.0) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, prefetch=1)
@@ -126,7 +125,7 @@ def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, emitted:
         artemis.send_signal(signal.SIGSTOP)
         try:
             start = time.monotonic()
-            wait_until(lambda: any(event.name == "link_lost" for event in emitted))
+            wait_until(lambda: any(event.name == "link_lost" for event in events))
             assert time.monotonic() - start < 15.0
         finally:
             artemis.send_signal(signal.SIGCONT)
@@ -174,7 +173,7 @@ def test_broker_restart_rolls_back_open_transaction(artemis: Any, queue: str) ->
 @pytest.mark.parametrize("broker", ["artemis", "broker_j", "classic", "rabbitmq"])
 @pytest.mark.timeout(300)
 def test_consumer_resumes_after_broker_stop_or_kill(
-    broker: str, how: str, request: pytest.FixtureRequest, queue: str, emitted: list[events.Event]
+    broker: str, how: str, request: pytest.FixtureRequest, queue: str, events: list[Event]
 ) -> None:
     """Some brokers detach their links on a graceful stop, and the consumer must still resume.
 
@@ -207,14 +206,14 @@ def test_consumer_resumes_after_broker_stop_or_kill(
             seen.add(message.message_id)
         session.acknowledge()
         assert connection._core.failure is None
-    names = Counter(event.name for event in emitted)
+    names = Counter(event.name for event in events)
     assert names["link_back"] == names["link_lost"] >= 1
     assert names["stale_acknowledge"] == 1
     assert remaining_bodies(running.url, queue) == []
 
 
 @pytest.mark.timeout(90)
-def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, emitted: list[events.Event]) -> None:
+def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, events: list[Event]) -> None:
     """The worker logs once that it is waiting. It does not wait if the password is wrong."""
     sent = fill(artemis.url, queue)
     artemis.kill()
@@ -227,13 +226,13 @@ def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, emitted: lis
 
     running = threading.Thread(target=worker.run)
     running.start()
-    wait_until(lambda: any(event.name == "waiting" for event in emitted))
+    wait_until(lambda: any(event.name == "waiting" for event in events))
     artemis.start()
     wait_until(lambda: len(ran) == len(sent))
     worker.request_stop()
     running.join(TIMEOUT)
     assert not running.is_alive()
-    waits = [event.text for event in emitted if event.name == "waiting"]
+    waits = [event.text for event in events if event.name == "waiting"]
     assert len(waits) == 1
     assert "that the broker is running" in waits[0]
     wrong = jmsclient.Worker(artemis.url, options=jmsclient.WorkerOptions(password="wrong"))

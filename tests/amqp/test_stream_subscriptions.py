@@ -132,7 +132,7 @@ def test_disable_and_enable_keep_position(subscriber, send, ran, offset, subscri
     assert "".join(ran) == "abcde"
 
 
-def test_stated_offset_applies_to_first_start_only(subscriber, send, ran, emitted):
+def test_stated_offset_applies_to_first_start_only(subscriber, send, ran, events):
     for offset, bodies in (("next", "ab"), ("first", "cd"), ("last", "ef")):
         with subscriber(offset):
             if offset == "next":
@@ -140,8 +140,8 @@ def test_stated_offset_applies_to_first_start_only(subscriber, send, ran, emitte
             wait_until(lambda last=bodies[-1]: last in ran)
         send({"next": "cd", "first": "ef", "last": ""}[offset])
     assert "".join(ran) == "abcdef"
-    assert not texts(emitted, "stream_position")
-    assert not texts(emitted, "duplicate")
+    assert not texts(events, "stream_position")
+    assert not texts(events, "duplicate")
 
 
 def test_subscription_that_has_received_nothing_misses_nothing(subscriber, send, ran):
@@ -152,7 +152,7 @@ def test_subscription_that_has_received_nothing_misses_nothing(subscriber, send,
         wait_until(lambda: ran == ["a", "b"])
 
 
-def test_restart_delivers_only_unfinished_messages(subscriber, send, ran, emitted):
+def test_restart_delivers_only_unfinished_messages(subscriber, send, ran, events):
     def fail_b(body):
         if body == "b":
             raise TransientError("busy")
@@ -164,10 +164,10 @@ def test_restart_delivers_only_unfinished_messages(subscriber, send, ran, emitte
     with subscriber():
         wait_until(lambda: len(ran) == 5)
     assert sorted(ran[3:]) == ["b", "e"]
-    assert not texts(emitted, "duplicate")
+    assert not texts(events, "duplicate")
 
 
-def test_one_worker_consumes_and_another_takes_over(subscriber, send, ran, emitted):
+def test_one_worker_consumes_and_another_takes_over(subscriber, send, ran, events):
     others = []
     with subscriber() as first, subscriber(handler=others.append, lease=3):
         send("abc")
@@ -176,10 +176,10 @@ def test_one_worker_consumes_and_another_takes_over(subscriber, send, ran, emitt
         send("de")
         wait_until(lambda: "e" in ran)
     assert ("".join(ran), others) == ("abcde", ["d", "e"])
-    assert len(texts(emitted, "stream_standby")) == 1
+    assert len(texts(events, "stream_standby")) == 1
 
 
-def test_worker_stands_by_after_losing_its_lease(subscriber, send, history, ran, emitted, monkeypatch):
+def test_worker_stands_by_after_losing_its_lease(subscriber, send, history, ran, events, monkeypatch):
     exchange, is_cut_off = history.exchange, threading.Event()
 
     def fail_for_first(commands):
@@ -193,15 +193,15 @@ def test_worker_stands_by_after_losing_its_lease(subscriber, send, history, ran,
     with subscriber(lease=0.5):
         is_cut_off.set()
         with subscriber(handler=others.append):
-            wait_until(lambda: len(texts(emitted, "stream_active")) == 2)
+            wait_until(lambda: len(texts(events, "stream_active")) == 2)
             is_cut_off.clear()
-            wait_until(lambda: any("taken over" in text for text in texts(emitted, "stream_standby")))
+            wait_until(lambda: any("taken over" in text for text in texts(events, "stream_standby")))
             send("ab")
             wait_until(lambda: "b" in ran)
         send("c")
         wait_until(lambda: "c" in ran)
     assert ("".join(ran), others) == ("abc", ["a", "b"])
-    assert any("no route" in text for text in texts(emitted, "stream_position_unsaved"))
+    assert any("no route" in text for text in texts(events, "stream_position_unsaved"))
 
 
 def test_position_advances_between_transactions_on_sqlite(url, stream, send, tmp_path):
@@ -242,7 +242,7 @@ def test_retried_dead_letter_runs_in_its_own_subscription_only(url, stream, subs
 
 
 @pytest.mark.rule("OP-5")
-def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, stream, emitted):
+def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, stream, events):
     first, spare, runs = Worker(url, history=None), Worker(url, history=None), Counter()
     for role, worker in (("first", first), ("spare", spare)):
         worker.trigger(stream, name="book")(partial(lambda role: runs.update([role]), role))
@@ -257,7 +257,7 @@ def test_spare_process_leaves_a_stream_without_an_offset_to_the_first(url, strea
         wait_until(lambda: runs["first"] == 20)
         assert trigger.running
     assert runs == {"first": 20}
-    assert any(event.name == "not_spread" for event in emitted)
+    assert any(event.name == "not_spread" for event in events)
 
 
 @pytest.mark.rule("TR-33")
@@ -339,9 +339,9 @@ def test_reserved_messages_are_in_doubt_once_the_history_may_have_forgotten_them
 
 @pytest.mark.parametrize("subscription", [None, "billing"])
 @pytest.mark.parametrize("policy", ["redeliver", "park"])
-def test_endless_redelivery_is_reported_at_startup(subscriber, emitted, subscription, policy):
+def test_endless_redelivery_is_reported_at_startup(subscriber, events, subscription, policy):
     with subscriber(subscription=subscription, in_doubt=policy):
-        assert len(texts(emitted, "endless_redelivery")) == (policy == "redeliver")
+        assert len(texts(events, "endless_redelivery")) == (policy == "redeliver")
 
 
 @pytest.mark.rule("TR-30")
@@ -359,7 +359,7 @@ def test_started_message_whose_entry_has_expired_is_in_doubt(subscriber, send, s
 
 @pytest.mark.parametrize(("bodies", "stored_by_earlier_release"), [("x", False), ("xyz", False), ("vwxyz", False), ("vwxyz", True)])
 def test_recreated_stream_is_read_from_its_beginning(
-    url, stream, subscriber, send, history, ran, emitted, monkeypatch, bodies, stored_by_earlier_release
+    url, stream, subscriber, send, history, ran, events, monkeypatch, bodies, stored_by_earlier_release
 ):
     with subscriber("next"):
         send("abc")
@@ -374,21 +374,21 @@ def test_recreated_stream_is_read_from_its_beginning(
     with subscriber("next"):
         wait_until(lambda: bodies[-1] in ran)
     assert "".join(ran) == "abc" + bodies
-    assert ["created again" in text for text in texts(emitted, "stream_position")] == [True]
+    assert ["created again" in text for text in texts(events, "stream_position")] == [True]
 
 
-def test_position_of_an_earlier_release_resumes(subscriber, send, stream, history, ran, emitted):
+def test_position_of_an_earlier_release_resumes(subscriber, send, stream, history, ran, events):
     for bodies in ("ab", "cd"):
         send(bodies)
         with subscriber():
             wait_until(lambda last=bodies[-1]: last in ran)
         edit_position(history, stream, last_checksum=None, checksums=None, deliveries=None)
     assert "".join(ran) == "abcd"
-    assert not texts(emitted, "stream_position")
+    assert not texts(events, "stream_position")
 
 
 @pytest.mark.parametrize("has_lost_data", [False, True])
-def test_missing_position_is_reported_after_a_loss(subscriber, send, history, ran, emitted, monkeypatch, has_lost_data):
+def test_missing_position_is_reported_after_a_loss(subscriber, send, history, ran, events, monkeypatch, has_lost_data):
     exchange = history.exchange
     monkeypatch.setattr(
         history, "exchange", lambda commands: [replace(each, cautious=has_lost_data) for each in exchange(commands)]
@@ -399,20 +399,20 @@ def test_missing_position_is_reported_after_a_loss(subscriber, send, history, ra
             send(body)
             wait_until(lambda body=body: body in ran)
     assert ran == ["b", "c"]
-    assert ["starts at offset next" in text for text in texts(emitted, "stream_position_lost")] == [True] * has_lost_data
+    assert ["starts at offset next" in text for text in texts(events, "stream_position_lost")] == [True] * has_lost_data
 
 
-def test_start_of_a_segment_is_no_gap(url, stream, subscriber, send, ran, emitted):
+def test_start_of_a_segment_is_no_gap(url, stream, subscriber, send, ran, events):
     with channel_to(url) as channel:
         channel.queue_delete(stream)
         channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream", "x-stream-max-segment-size-bytes": 1000})
     with subscriber():
         send(f"{number:500}" for number in range(10))
         wait_until(lambda: len(ran) == 10)
-    assert not texts(emitted, "stream_position")
+    assert not texts(events, "stream_position")
 
 
-def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, emitted):
+def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, events):
     with channel_to(url) as channel:
         channel.queue_delete(stream)
         limits = {"x-queue-type": "stream", "x-max-length-bytes": 2000, "x-stream-max-segment-size-bytes": 1000}
@@ -427,10 +427,10 @@ def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, e
             return connection.create_session().create_consumer(f"{stream}?offset=first").receive(TIMEOUT).body
 
     wait_until(lambda: oldest() != b"a")
-    emitted.clear()
+    events.clear()
     with subscriber():
         wait_until(lambda: ran[-1].strip() == "40")
-    missed = re.search(r"missing up to (\d+) messages; retention", texts(emitted, "stream_position")[0])
+    missed = re.search(r"missing up to (\d+) messages; retention", texts(events, "stream_position")[0])
     assert int(missed[1]) >= int(ran[1]) - 1 > 0
 
 

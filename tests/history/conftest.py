@@ -14,7 +14,6 @@ from tests.support.environment import unavailable
 from tests.support.history import (  # noqa: F401
     SHARED,
     Forge,
-    events,
     forge_entry,
     history,
     mariadb,

@@ -3,36 +3,25 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
-from jmsclient import Connection, Message, MessageConsumer
-from jmsclient.events import Event, subscribe
+from jmsclient import Connection, MessageConsumer
+from jmsclient.events import Event
 from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions, ConsumerOptions
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.registry import parse_url
-from tests.support.jms import fill
+from tests.support.jms import fill, receive_message
+from tests.support.recorded import named
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 Balanced = Callable[[MessageConsumer], bool]
 READ_AHEAD_QUEUE = "queue:///Q?readAheadAllowed=YES"
-
-
-@pytest.fixture
-def events() -> Iterator[list[Event]]:
-    recorded: list[Event] = []
-    unsubscribe = subscribe(recorded.append)
-    yield recorded
-    unsubscribe()
-
-
-def named(events: list[Event], name: str) -> list[Event]:
-    return [event for event in events if event.name == name]
 
 
 def advance_until(clock: ManualClock, condition: Callable[[], object], *, limit: float) -> float:
@@ -43,12 +32,6 @@ def advance_until(clock: ManualClock, condition: Callable[[], object], *, limit:
         clock.advance(0.5)
         time.sleep(0.01)
     return clock.monotonic() - start
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(5)
-    assert message is not None
-    return message
 
 
 @pytest.mark.rule("RA-13", "IF-21")

@@ -6,18 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer, connect
-from tests.support.jms import fill
+from jmsclient import AcknowledgeMode, Connection, IllegalStateError, connect
+from tests.support.jms import fill, receive_message
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 CLIENT = AcknowledgeMode.CLIENT
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(10)
-    assert message is not None
-    return message
 
 
 def test_acknowledge_covers_all_messages_delivered_by_the_session(

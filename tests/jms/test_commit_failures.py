@@ -14,7 +14,6 @@ from jmsclient import (
     Connection,
     ConnectionLostError,
     IllegalStateError,
-    Message,
     MessageConsumer,
     RequestTimeoutError,
     Session,
@@ -24,6 +23,7 @@ from jmsclient import (
     connect,
 )
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
+from tests.support.jms import receive_message
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
@@ -34,12 +34,6 @@ TRANSACTED = AcknowledgeMode.TRANSACTED
 def session(connection: Connection) -> Iterator[Session]:
     with connection.create_session(TRANSACTED) as session:
         yield session
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(10)
-    assert message is not None
-    return message
 
 
 def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]]:

@@ -9,19 +9,13 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Message, MessageConsumer
 from jmsclient.testing import ManualClock
-from tests.support.jms import fill
+from tests.support.jms import fill, receive_message
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 Balanced = Callable[[MessageConsumer], bool]
 DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(5)
-    assert message is not None
-    return message
 
 
 def in_a_thread(call: Callable[[], object]) -> None:

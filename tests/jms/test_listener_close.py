@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from jmsclient import CloseTimeout, Connection, ConnectionLostError, Message, MessageConsumer, Session
-from jmsclient.events import Event, subscribe
+from jmsclient.events import Event
 from jmsclient.jms.core import connection_core
 from jmsclient.testing import ManualClock
 from tests.support.jms import fill, when
@@ -19,14 +19,6 @@ from tests.support.waiting import wait_until
 Put = Callable[..., list[str]]
 DELIVER_ALL_QUEUE = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 TEXTS = ["a", "b", "c", "d", "e"]
-
-
-@pytest.fixture
-def events() -> Iterator[list[Event]]:
-    recorded: list[Event] = []
-    unsubscribe = subscribe(recorded.append)
-    yield recorded
-    unsubscribe()
 
 
 class SlowListener:

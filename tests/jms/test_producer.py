@@ -19,6 +19,7 @@ from jmsclient import (
     MessageProducer,
     UnsupportedFeatureError,
 )
+from tests.support.jms import receive_message
 
 Put = Callable[..., list[str]]
 FIRST_DELIVERY = {"JMSXDeliveryCount": 1}
@@ -33,12 +34,6 @@ def producer(connection: Connection) -> MessageProducer:
 @pytest.fixture
 def consumer(connection: Connection) -> MessageConsumer:
     return connection.create_session().create_consumer("Q")
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(10)
-    assert message is not None
-    return message
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
+from tests.support.jms import receive_message
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
@@ -35,12 +36,6 @@ TRANSACTED = AcknowledgeMode.TRANSACTED
 def session(connection: Connection) -> Iterator[Session]:
     with connection.create_session(TRANSACTED) as session:
         yield session
-
-
-def receive_message(consumer: MessageConsumer) -> Message:
-    message = consumer.receive(10)
-    assert message is not None
-    return message
 
 
 def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]]:

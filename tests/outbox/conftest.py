@@ -9,7 +9,6 @@ import pytest
 from jmsclient import connect
 from jmsclient.outbox import Outbox
 from tests.support.history import (
-    events,  # noqa: F401
     history,  # noqa: F401
     mariadb,  # noqa: F401
     mysql_url,  # noqa: F401

@@ -5,9 +5,16 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from jmsclient import MessageConsumer
+from jmsclient import Message, MessageConsumer
 from jmsclient.prefetch.intake import Intake
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
+
+
+def receive_message(consumer: MessageConsumer) -> Message:
+    """Receive a message, and fail if none arrives."""
+    message = consumer.receive(TIMEOUT)
+    assert message is not None
+    return message
 
 
 def fill(consumer: MessageConsumer, count: int, *, taken: bool = False) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 from jmsclient import Worker
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.events import Event, subscribe
 from jmsclient.history import DocumentHistory, Reply
 from jmsclient.history.entries import Command, Renew
 from jmsclient.history.memory import MemoryHistory
@@ -32,15 +31,6 @@ def fixed_read_ahead(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let read ahead fill its buffer, however slow the handler is."""
     (file := tmp_path / "jmsclient.toml").write_text('[destinations."*"]\nread_ahead_messages = 1000')
     monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
-
-
-@pytest.fixture
-def events() -> Iterator[list[Event]]:
-    """Collect all events that are emitted during the test, in order."""
-    captured: list[Event] = []
-    unsubscribe = subscribe(captured.append)
-    yield captured
-    unsubscribe()
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ import jmsclient
 from jmsclient import ConfigurationError, Queue, Worker, WorkerOptions
 from jmsclient.cli import config
 from jmsclient.errors import HistorySetupError
-from jmsclient.events import subscribe
 from jmsclient.history import SqlHistory, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.sql.sqlite import SqliteHistory
@@ -40,13 +39,6 @@ class CustomHistory(MemoryHistory):
 def stack():
     with ExitStack() as stack:
         yield stack
-
-
-@pytest.fixture
-def events(stack):
-    events = []
-    stack.callback(subscribe(events.append))
-    return events
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ import pytest
 
 from jmsclient import StopReport, Worker, WorkerOptions
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
-from jmsclient.events import Event, subscribe
+from jmsclient.events import Event
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
@@ -25,14 +25,6 @@ from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 from tests.support.worker import BlockedConnect, Q, create_worker, open_resources
-
-
-@pytest.fixture
-def events() -> Iterator[list[Event]]:
-    received: list[Event] = []
-    unsubscribe = subscribe(received.append)
-    yield received
-    unsubscribe()
 
 
 @pytest.mark.parametrize("reconnect", ["", "?reconnect=no"])

@@ -173,13 +173,13 @@ def failing_authority(kind: str, peer: Peer) -> str:
 def test_errors_events_and_logs_hide_url_password(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     authority = failing_authority(kind, peer)
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@{authority}?sasl=PLAIN"
-    emitted: list[str] = []
-    unsubscribe = subscribe(lambda event: emitted.append(repr(event)))
+    events: list[str] = []
+    unsubscribe = subscribe(lambda event: events.append(repr(event)))
     with pytest.raises(JmsClientError) as caught:
         jmsclient.connect(f"failover:({url},{url})" if listed_ else url, request_timeout=2.0)
     unsubscribe()
     assert_password_hidden(traceback.format_exception(caught.value))
-    assert_password_hidden([repr(caught.value), str(caught.value), *emitted, *map(record_text, caplog.records)])
+    assert_password_hidden([repr(caught.value), str(caught.value), *events, *map(record_text, caplog.records)])
     assert authority.rpartition(":")[0].strip("[]") in str(caught.value)
     if kind == "wrong password":
         assert repr(USER) in str(caught.value)

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from jmsclient import AcknowledgeMode, events
+from jmsclient import AcknowledgeMode
 from jmsclient.destination import Topic
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError, TransactionRolledBackError
+from jmsclient.events import Event
 from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
 from jmsclient.testing import ManualClock
@@ -308,7 +309,7 @@ def wait_for_new_link(peer: Peer, clock: ManualClock, connection: Connection) ->
 
 
 @pytest.mark.rule("IF-18")
-def test_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock, emitted: list[events.Event]) -> None:
+def test_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock, events: list[Event]) -> None:
     with connected(silent_peer, clock) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=10)
         receiving = ReceiveThread(consumer, 0.0)
@@ -328,7 +329,7 @@ def test_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock: Manua
         counters = consumer.read_ahead
         assert (counters.fetched, counters.delivered, counters.released, counters.buffered_messages) == (3, 1, 2, 0)
         assert connection._core.failure is None
-    assert [event.name for event in emitted if event.name in ("receiver_lost", "link_lost")] == ["receiver_lost"]
+    assert [event.name for event in events if event.name in ("receiver_lost", "link_lost")] == ["receiver_lost"]
     assert sent_outcomes(conversation) == {0: RELEASED, 1: RELEASED, 2: ACCEPTED}
 
 
@@ -407,9 +408,7 @@ def test_browser_raises_on_drain_timeout(silent_peer: Peer, clock: ManualClock) 
 
 
 @pytest.mark.rule("IF-18")
-def test_drain_timeout_counts_delivered_message_as_failed(
-    silent_peer: Peer, clock: ManualClock, emitted: list[events.Event]
-) -> None:
+def test_drain_timeout_counts_delivered_message_as_failed(silent_peer: Peer, clock: ManualClock, events: list[Event]) -> None:
     """A late acknowledge of that message does not affect other messages."""
     with connected(silent_peer, clock) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=2)
@@ -429,4 +428,4 @@ def test_drain_timeout_counts_delivered_message_as_failed(
         conversation.wait_for(lambda: consumer.read_ahead.buffered_messages == 1, "nothing came")
         message.acknowledge()
     assert sent_outcomes(conversation) == {0: FAILED, 1: RELEASED}
-    assert [event.name for event in emitted if event.name == "stale_acknowledge"] == ["stale_acknowledge"]
+    assert [event.name for event in events if event.name == "stale_acknowledge"] == ["stale_acknowledge"]

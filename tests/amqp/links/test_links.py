@@ -268,8 +268,8 @@ def test_every_settlement_has_an_outcome() -> None:
 def test_stale_settlement_emits_one_event(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
-    emitted: list[str] = []
-    stop = subscribe(lambda event: emitted.append(event.name))
+    events: list[str] = []
+    stop = subscribe(lambda event: events.append(event.name))
     try:
         cut(client.transport)
         wait_until(lambda: client.listener.losses)
@@ -277,7 +277,7 @@ def test_stale_settlement_emits_one_event(peer: Peer, connect: Connect) -> None:
         receiver.accept(sink.arrivals[1])
     finally:
         stop()
-    assert emitted.count("stale_settlement") == 1
+    assert events.count("stale_settlement") == 1
     assert all(arrival.settled for arrival in sink.arrivals)
 
 

@@ -22,8 +22,8 @@ def with_size_limit(url):
     return f"{url}{'&' if '?' in url else '?'}max_message_bytes=65536"
 
 
-def wait_for_decision(emitted):
-    return wait_until(lambda: next((event for event in emitted if event.name in ("set_aside", "left_on_queue")), None))
+def wait_for_decision(events):
+    return wait_until(lambda: next((event for event in events if event.name in ("set_aside", "left_on_queue")), None))
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
@@ -47,7 +47,7 @@ def test_link_error_does_not_close_durable_subscription(peer, connect, kind, fai
     assert not closed
 
 
-def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, emitted):
+def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, events):
     peer.product = "without a dead letter queue"
     client = connect(with_size_limit(peer.url))
     receiver, sink = client.receive()
@@ -61,7 +61,7 @@ def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connec
     peer.last.transfer(link, b"", first=False)
     peer.last.transfer(peer.last.receiving_link(), described(0x77, text("next")))
     (following,) = wait_for(sink, 1)
-    assert wait_for_decision(emitted).name == "left_on_queue"
+    assert wait_for_decision(events).name == "left_on_queue"
     assert "ID:large" in client.transport.unreceivable_messages()[0]
     receiver.accept(following)
     receiver.close(client.deadline())
@@ -101,7 +101,7 @@ def test_trailing_empty_properties_section_does_not_crash_decoder():
         ("broker_j", "default", None),
     ],
 )
-def test_worker_continues_past_oversized_message(request, emitted, broker, setup, dead_letters):
+def test_worker_continues_past_oversized_message(request, events, broker, setup, dead_letters):
     url, queue = request.getfixturevalue(f"{broker}_url"), f"q.{uuid.uuid4().hex}"
     large, handled = LARGE + queue.encode(), []
     with jmsclient.connect(url) as connection:
@@ -122,7 +122,7 @@ def test_worker_continues_past_oversized_message(request, emitted, broker, setup
 
         with worker:
             wait_until(lambda: len(handled) == 30)
-            assert wait_for_decision(emitted).name == ("set_aside" if dead_letters else "left_on_queue")
+            assert wait_for_decision(events).name == ("set_aside" if dead_letters else "left_on_queue")
             readiness = asyncio.run(WorkerHealthSource(worker).readiness())
         for word in ["ready"] if dead_letters else ["unreceivable: message ID:", queue, "max_message_bytes"]:
             assert word in readiness
@@ -132,7 +132,7 @@ def test_worker_continues_past_oversized_message(request, emitted, broker, setup
 
 @pytest.mark.real
 @pytest.mark.parametrize("broker", ["artemis", "classic", "rabbitmq4", "broker_j"])
-def test_durable_subscription_survives_oversized_message(request, emitted, broker):
+def test_durable_subscription_survives_oversized_message(request, events, broker):
     url, name = request.getfixturevalue(f"{broker}_url"), f"t{uuid.uuid4().hex}"
     topic = Topic("amq.fanout" if broker == "broker_j" else name)
     with jmsclient.connect(with_size_limit(url), client_id=name) as connection:
@@ -143,5 +143,5 @@ def test_durable_subscription_survives_oversized_message(request, emitted, broke
             with connection.create_session() as session:
                 consumer = session.create_durable_consumer(topic, name)
                 assert consumer.receive(timeout=TIMEOUT).body == expected
-                wait_for_decision(emitted)
+                wait_for_decision(events)
         connection.create_session().unsubscribe(name)

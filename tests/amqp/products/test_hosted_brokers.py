@@ -56,7 +56,7 @@ def test_service_bus_message_is_persistent_and_reports_lock_expiry(peer, lock, e
 
 
 @pytest.mark.slow
-def test_trigger_releases_buffered_message_before_lock_expires(peer, emitted):
+def test_trigger_releases_buffered_message_before_lock_expires(peer, events):
     worker, done = Worker(peer.url + SERVICE_BUS), threading.Event()
 
     @worker.trigger("q", prefetch=10)
@@ -69,7 +69,7 @@ def test_trigger_releases_buffered_message_before_lock_expires(peer, emitted):
         outcome = first_outcome(peer)
         done.set()
     assert outcome.descriptor == RELEASED
-    assert " 3 s, half of" in next(event.text for event in emitted if event.name == "hold_limit")
+    assert " 3 s, half of" in next(event.text for event in events if event.name == "hold_limit")
 
 
 @pytest.mark.parametrize("scope", ["connection", "link"])
@@ -92,7 +92,7 @@ def test_rabbitmq_has_hold_limit_since_4_3(version, limit):
     assert select_profile(Peer(product="RabbitMQ", version=version), "rabbitmq-4").capabilities.hold_limit == limit
 
 
-def test_delivery_released_by_broker_is_settled_and_reported(peer, emitted):
+def test_delivery_released_by_broker_is_settled_and_reported(peer, events):
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=10)
@@ -101,7 +101,7 @@ def test_delivery_released_by_broker_is_settled_and_reported(peer, emitted):
         consumer.receive(20)
         peer.last.send(link.channel, DISPOSITION, FALSE, uint(0), NULL, TRUE, RELEASE.encoded)
         assert first_outcome(peer).descriptor == RELEASED
-    assert sum(event.name == "consumer_timeout" for event in emitted) == 1
+    assert sum(event.name == "consumer_timeout" for event in events) == 1
 
 
 @pytest.mark.parametrize("source", ["q?bind=shop/key", "q?offset=0"])

@@ -67,10 +67,10 @@ def test_unreadable_capabilities_file_is_refused_before_connecting(tmp_path: Pat
 
 
 def test_connection_applies_capabilities_file_and_warns_of_other_product(
-    peer: ScriptedPeer, tmp_path: Path, emitted: list[Event]
+    peer: ScriptedPeer, tmp_path: Path, events: list[Event]
 ) -> None:
     peer.product, peer.offers = "somebody's", ()
     path = write_file(tmp_path, broker={"product": "ours", "version": "1"}, capabilities={"selectors": True, "topics": True})
     with jmsclient.connect(f"{peer.url}?capabilities={path}") as connection:
         assert (connection.capabilities.selectors, connection.capabilities.browse) == (True, False)
-    assert [event.name for event in emitted if event.name == "measured_elsewhere"] == ["measured_elsewhere"]
+    assert [event.name for event in events if event.name == "measured_elsewhere"] == ["measured_elsewhere"]

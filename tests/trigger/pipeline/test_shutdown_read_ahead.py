@@ -14,6 +14,7 @@ from jmsclient import Retry, TransientError, Worker
 from jmsclient.events import Event
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.worker import current_run
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("fixed_read_ahead")
@@ -60,10 +61,6 @@ class BusyWorker:
 @pytest.fixture
 def start_busy_worker(backend: ScriptedBackend, clock: ManualClock, with_manual_clock: Any) -> Callable[..., BusyWorker]:
     return lambda **settings: BusyWorker(backend, clock, with_manual_clock, **settings)
-
-
-def named(events: list[Event], name: str) -> list[Event]:
-    return [event for event in events if event.name == name]
 
 
 def discarded_ids(events: list[Event]) -> list[str]:
