@@ -204,3 +204,17 @@ def test_renamed_default_dead_letter_queue_warns_and_both_queues_are_searched(co
         listed = [(row["queue"], row["id"]) for row in map(json.loads, capsys.readouterr().out.splitlines())]
         assert sorted(listed) == list(zip(("queue:///DLQ", "queue:///SHOP.DLQ"), ids, strict=True))
     assert main(["dead-letters", "retry", *ids]) == 0
+
+
+@pytest.mark.parametrize("command", [["retry"], ["drop"], ["drop", "--yes"]])
+def test_emptying_a_renamed_dead_letter_queue_leaves_the_brokers_own(configure, monkeypatch, capsys, command):
+    configure('destinations.DLQ.name = "SHOP.DLQ"', URL="embedded:?store=shop.db")
+    monkeypatch.setattr("click.confirm", lambda *_, **__: True)
+    worker = worker_on("orders", lambda: 1 / 0)
+    worker.trigger("refunds", error_destination="DLQ")(lambda: 1 / 0)
+    with connect() as connection, worker:
+        order, refund = (connection.send(queue, "17") for queue in ("orders", "refunds"))
+        wait_until(lambda: all(trigger.counters["dead_lettered"] for trigger in worker.triggers.values()))
+    assert main(["dead-letters", *command, "--all", "--queue", "DLQ"]) == 0
+    output, notes = capsys.readouterr()
+    assert (order in output, refund in output, "DLQ is left unchanged" in notes) == (False, True, True)
