@@ -53,6 +53,8 @@ def worker_on(destination, handler=lambda: None, **settings):
         ("queue:///ORDERS?readAheadAllowed=YES", "ORDERS", False),
         ("topic://prices/tea", "topic://prices/tea", True),
         ("topic://prices/tea", "topic://stocks/tea", False),
+        ("topic://tea", "topic://prices/tea", False),
+        ("topic://tea", "topic://tea", True),
         ("queue*", "queue1", True),
         ("queue*", "payments", False),
         ("*queue*", "payments", False),
