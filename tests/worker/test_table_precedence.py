@@ -188,6 +188,13 @@ def test_in_doubt_list_names_an_unsearched_history(configure, capsys, own, is_no
     assert (output, "triggers.payments" in notes, "secret" in notes) == ("", is_noted, False)
 
 
+@pytest.mark.parametrize(("own", "text"), [("false", "(false);"), ('"redis://:secret@localhost"', "(redis://:***@localhost)")])
+def test_history_warning_hides_only_secrets(configure, shown, own, text):
+    configure(f"triggers.payments.history = {own}")
+    _, warnings = shown(worker_on("payments"), "--history", "sqlite:all.db")
+    assert text in warnings
+
+
 def test_renamed_default_dead_letter_queue_warns_and_both_queues_are_searched(configure, shown, capsys, caplog):
     configure('destinations.DLQ.name = "SHOP.DLQ"', URL="embedded:?store=shop.db")
     worker = worker_on("orders", lambda: 1 / 0)
