@@ -2,11 +2,13 @@
 
 import json
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from jmsclient import ConfigurationError, Queue, ReadAheadAllowed, Topic, TriggerOptions, Worker, connect
 from jmsclient.cli import config as config_command
+from jmsclient.cli.error_queues import ErrorQueues
 from jmsclient.cli.main import main
 from jmsclient.destination import parse_destination
 from jmsclient.history import open_history
@@ -49,6 +51,7 @@ def worker_on(destination, handler=lambda: None, **settings):
         ("queue://ORDERS", "ORDERS", True),
         ("queue://ORDERS", "queue://QM1/ORDERS", True),
         ("queue://ORDERS", "topic://ORDERS", False),
+        ("queue://ORDERS", "ORDERS?jndi=true", False),
         ("queue:///ORDERS?readAheadAllowed=YES", "ORDERS?readAheadAllowed=YES", True),
         ("queue:///ORDERS?readAheadAllowed=YES", "ORDERS", False),
         ("topic://prices/tea", "topic://prices/tea", True),
@@ -149,6 +152,18 @@ def test_invalid_read_ahead_messages_is_refused(size):
         TriggerOptions(read_ahead_messages=size)
 
 
+def test_table_for_a_plain_name_keeps_the_codes_queue_manager(configure):
+    configure('destinations.ORDERS.name = "queue://QM2/TEST.ORDERS"')
+    assert DestinationSettings.read().resolve(parse_destination("queue://QM1/ORDERS")).route == "queue://QM1/TEST.ORDERS"
+
+
+@pytest.mark.parametrize(("name", "searched"), [("FAILED", "FAILED"), (None, "DLQ or SHOP.DLQ")])
+def test_commands_search_no_unrelated_error_queue(configure, name, searched):
+    configure('destinations.DLQ.name = "SHOP.DLQ"\ntriggers.orders.error_destination = false')
+    with connect() as connection:
+        assert str(ErrorQueues(connection, name, None, "default")) == searched
+
+
 def test_read_ahead_allowed_takes_a_bool():
     flags = [Topic("prices", read_ahead_allowed=flag).read_ahead_allowed for flag in (True, False)]
     assert flags == [ReadAheadAllowed.YES, ReadAheadAllowed.NO]
@@ -227,3 +242,12 @@ def test_emptying_a_renamed_dead_letter_queue_leaves_the_brokers_own(configure, 
     assert main(["dead-letters", *command, "--all", "--queue", "DLQ"]) == 0
     output, notes = capsys.readouterr()
     assert (order in output, refund in output, "DLQ is left unchanged" in notes) == (False, True, True)
+
+
+def test_run_warns_that_the_history_flag_replaces_a_tables_history(configure, monkeypatch, caplog):
+    configure('triggers.payments.history = "sqlite:own.db"')
+    monkeypatch.setattr("jmsclient.cli.run.CommandLogging", Mock())
+    monkeypatch.setattr("jmsclient.cli.run.load_worker", lambda *_: worker_on("payments"))
+    monkeypatch.setattr("jmsclient.cli.run.run_with_signals", lambda _: 0)
+    assert main(["run", "app:worker", "--history", "sqlite:all.db"]) == 0
+    assert "replaces triggers.payments.history" in caplog.text
