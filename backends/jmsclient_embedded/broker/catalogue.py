@@ -301,7 +301,7 @@ class Catalogue:
             route.is_plain = False  # force a concurrent send off the fast path, so that it looks up the queue again
             route.deleted = True
             del self._dispatcher.queues[destination.name]
-            self._dispatcher.timed_queues.discard(route)
+            self._dispatcher.timed_queues.pop(route, None)
             self._define(destination.name, None)
         self.temporary.pop(destination.address, None)
 

@@ -45,7 +45,7 @@ class Dispatcher:
         self.broker_pauses = broker_pauses
         self.queues: dict[str, DispatchQueue] = {}
         self.owners: dict[int, MessageOwner] = {}
-        self.timed_queues: set[DispatchQueue] = set()
+        self.timed_queues: dict[DispatchQueue, None] = {}  # ordered, so that a simulated schedule is repeatable
         """The queues that need timers or scans, because they have delayed or expiring messages or use units of order."""
         self.sequence = itertools.count(1)
         self.id_counter = itertools.count(1)
@@ -119,7 +119,7 @@ class Dispatcher:
         """Dispatch a queue's visible messages after a state change, and register the queue for timers if it needs them."""
         queue = dispatch_queue.queue
         if queue.expiring or queue.has_delayed or queue.settings.unit_of_order is not None:
-            self.timed_queues.add(dispatch_queue)
+            self.timed_queues[dispatch_queue] = None
             self._deferred.wake_broker = True
         self.dispatch(dispatch_queue)
 

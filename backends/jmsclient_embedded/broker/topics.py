@@ -251,7 +251,7 @@ class Topics:
             dispatch_queue.deleted = True
             self.subscriptions.pop(name, None)
             self._dispatcher.queues.pop(name, None)
-            self._dispatcher.timed_queues.discard(dispatch_queue)
+            self._dispatcher.timed_queues.pop(dispatch_queue, None)
             if dispatch_queue.queue.quota is not None and dispatch_queue.queue in dispatch_queue.queue.quota.members:
                 dispatch_queue.queue.quota.members.remove(dispatch_queue.queue)
 
