@@ -116,6 +116,7 @@ def test_precedence_decides_between_ordered_and_concurrency(configure, shown, or
     ("tables", "settings", "size"),
     [
         ("destinations.prices.prefetch = 0", {}, 0),
+        ("destinations.prices.prefetch = 0\ntriggers.prices.read_ahead_messages = 20", {}, 20),
         ("destinations.prices.prefetch = 0", {"prefetch": 1}, 1000),
         ("destinations.prices.prefetch = 0\ntriggers.prices.prefetch = 1", {}, 1000),
         ("destinations.prices.read_ahead_messages = 30\ntriggers.prices.read_ahead_messages = 20", {}, 20),
@@ -162,6 +163,12 @@ def test_commands_search_no_unrelated_error_queue(configure, name, searched):
     configure('destinations.DLQ.name = "SHOP.DLQ"\ntriggers.orders.error_destination = false')
     with connect() as connection:
         assert str(ErrorQueues(connection, name, None, "default")) == searched
+
+
+def test_chain_of_names_through_a_uri_warns(configure, caplog):
+    configure('destinations.orders.name = "queue://QM1/ORDERS"\ndestinations."queue://QM1/ORDERS".name = "TEST.ORDERS"')
+    assert DestinationSettings.read().resolve(Queue("orders")).name == "ORDERS"
+    assert "renamed again" in caplog.text
 
 
 def test_read_ahead_allowed_takes_a_bool():
