@@ -9,6 +9,7 @@ from jmsclient import Retry, Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.links import ScriptedReceiver
+from jmsclient.transport.contract import Verb
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-66")
@@ -69,7 +70,7 @@ def test_only_ordered_triggers_defer_their_releases(backend, calls, settings, de
 @pytest.mark.parametrize(("policy", "defers"), [("DELIVER_ALL", False), ("DELIVER_CURRENT", True)])
 def test_kept_messages_do_not_wait_for_taken_ones(backend, calls, taken, policy, defers):
     backend.deliver(Q, ["price"] * taken, persistent=False)
-    backend.deliver(Q, ["order"], persistent=True)
+    [kept] = backend.deliver(Q, ["order"], persistent=True)
     worker, started, gate = Worker(backend.url, history=None), threading.Event(), threading.Event()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES&readAheadClosePolicy={policy}", name="book", retry=Retry(1, first=TIMEOUT))
@@ -83,7 +84,7 @@ def test_kept_messages_do_not_wait_for_taken_ones(backend, calls, taken, policy,
         trigger = worker.triggers["book"]
         wait_until(lambda: trigger.buffer["fetched"] == taken + 1 and (started.is_set() or trigger.counters["retrying"]))
         worker.request_stop()
-        wait_until(lambda: trigger.buffer["released"])
+        wait_until(lambda: any(each.message_id == kept and each.verb is not Verb.ACCEPT for each in backend.settlements))
         gate.set()
         worker.request_stop(0)
     assert (("defer", "orders") in calls) is defers

@@ -132,7 +132,7 @@ def test_keyboard_interrupt_during_stop_closes_worker(
 
 @pytest.mark.rule("TR-57")
 def test_stop_waits_for_retries_of_taken_message(
-    backend: ScriptedBackend, clock: ManualClock, with_manual_clock: Any, events: list[Event], call_when: CallWhen
+    backend: ScriptedBackend, clock: ManualClock, with_manual_clock: Any, events: list[Event]
 ) -> None:
     """A stop releases a kept message that waits for a retry. A taken message cannot be released and would be lost."""
     ran: list[str] = []
@@ -146,20 +146,15 @@ def test_stop_waits_for_retries_of_taken_message(
 
     worker.start()
     backend.deliver(Q, "tea", persistent=False)
-    wait_until(lambda: len(ran) == 1)
-    wait_until(lambda: worker.triggers["t"].pipeline._parts.policy_runner.deadlines())
-    stop_clock = threading.Event()
-
-    def pass_time() -> None:
-        while len(ran) < 3 and not stop_clock.wait(
-            0.005
-        ):  # stop advancing after the last attempt, so that closing does not time out
-            clock.advance(5.0)
-
-    threading.Thread(target=pass_time, daemon=True).start()
-    try:
-        report = worker.stop()
-    finally:
-        stop_clock.set()
+    parts = worker.triggers["t"].pipeline._parts
+    waits = parts.policy_runner._waits
+    wait_until(lambda: waits)
+    worker.request_stop()
+    for _ in range(2):
+        # Advance only as far as the retry, because any further time could count against the timeout of the close.
+        [due] = wait_until(lambda: [due for due, _ in waits.copy().values() if due > clock.monotonic()])
+        clock.advance(due - clock.monotonic())
+        parts.waker.wake()  # a wait that began just after the advance would never time out
+    report = worker.stop()
     assert (ran, report.clean) == (["tea"] * 3, True)
     assert named(events, "taken_message_gone") == []
