@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from jmsclient import Status
 from jmsclient.history import Claim, Complete, DocumentHistory, Park, Release, Renew, State
 from jmsclient.testing.history_conformance import HistoryConformanceSuite, OutboxConformanceSuite
-from jmsclient.testing.history_conformance.steps import TRIGGER
+from jmsclient.testing.history_conformance.steps import TRIGGER, abandon, park
 from tests.support.history import Forge
 
 
@@ -44,6 +45,18 @@ def test_stored_entry_without_a_lease_cannot_be_taken_over_until_the_history_ttl
     for entry in (refused.entry, history.lookup(TRIGGER, "1")):
         assert entry is not None
         assert 490.0 < entry.lease_left <= 500.0
+
+
+@pytest.mark.rule("TR-41")
+def test_claim_of_a_parked_message_without_a_lease_ends_after_the_history_ttl(history: DocumentHistory) -> None:
+    """The entry never expires, so a worker that died would otherwise hold the message for ever."""
+    abandon(history, "1")
+    park(history, "1")
+    history.decide(TRIGGER, "1", Status.NEW, "ada")
+    assert history.exchange([Claim(trigger=TRIGGER, id="1", token="a", decided=True, lease=None, history_ttl=500.0)])[0].done
+    entry = history.lookup(TRIGGER, "1")
+    assert entry is not None
+    assert entry.lease_left == pytest.approx(500.0, abs=60.0)
 
 
 @pytest.mark.parametrize("forged", [{"version": 2}, {"version": 2, "state": "suspended"}], ids=["known_state", "new_state"])
