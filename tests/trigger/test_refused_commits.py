@@ -1,6 +1,7 @@
 """A commit that is refused for a known `_AMQ_DUPL_ID` or an oversized send fails only its own message, and only once."""
 
 from contextlib import suppress
+from dataclasses import replace
 from types import NoneType
 from unittest.mock import Mock
 from uuid import uuid4
@@ -10,6 +11,7 @@ import pytest
 from jmsclient import Message, MessageTooLargeError, TransactionRolledBackError, Worker
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.sender import DuplicateIdError
 from jmsclient.trigger.policies import duplicates
 from jmsclient.trigger.state.refused_commits import is_committing, refusal_of, watching_commit
@@ -40,7 +42,8 @@ def test_first_delivery_does_not_wait_for_the_commit_of_its_copy():
         assert [is_committing("trigger", item) for item in (first, redelivery("a", "tea"))] == [False, True]
 
 
-def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
+@pytest.mark.parametrize("delayed_release", [False, True], ids=["in the client", "at the broker"])
+def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch, delayed_release):
     def overtake(trigger, item):
         """Classify the redelivery during another lane's commit, which is then refused."""
         monkeypatch.undo()
@@ -52,7 +55,7 @@ def test_redelivery_that_overtakes_the_refusal_waits_for_it(monkeypatch):
 
     ran, items = [], []
     monkeypatch.setattr(duplicates, "is_committing", overtake)
-    with ScriptedBackend() as backend:
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=delayed_release)) as backend:
         worker = Worker(backend.url)
 
         @worker.trigger(QUEUE, transacted=True, concurrency=2, on_error="acknowledge")
