@@ -3,6 +3,7 @@
 from jmsclient import Delivery
 from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import expect, numbers, wait_for_runs
+from tests.support.waiting import TIMEOUT
 
 
 @scene
@@ -51,3 +52,20 @@ def batch_keeps_its_order_and_one_member_fails_alone(stage):
         expect("output", stage.texts(stage.output, 11), numbers(11))
         expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
     assert 1 < max(sizes) <= 4, f"expected batches of up to 4 messages, got {sizes}"
+
+
+@scene
+def batch_does_not_wait_during_a_backlog_with_a_large_message(stage):
+    runs, backlog, batch = [], numbers(100), 20
+    large = backlog[0].ljust(900_000)  # a batch of such messages would not fit into `buffer_bytes`
+
+    def book(orders: list[str]):
+        runs.extend(order.rstrip() for order in orders)
+
+    stage.send(large, properties={"uuid": backlog[0]})
+    stage.send(*backlog[1:])
+    with stage.worker(book, batch=batch, batch_wait=2 * TIMEOUT, prefetch=batch):
+        wait_for_runs(runs, len(backlog) - batch + 1)  # only an incomplete last batch may wait
+    if remaining := len(backlog) - len(runs):
+        runs += sorted(stage.texts(stage.source, remaining), key=int)
+    expect("runs and remaining messages", runs, backlog)
