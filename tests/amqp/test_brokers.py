@@ -31,6 +31,7 @@ from jmsclient.message import Message, MessageKind
 from jmsclient.transport.contract import ACCEPT
 from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
+from tests.support.brokers.artemis import STRICT
 from tests.support.signals import inject_signals
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -535,6 +536,28 @@ def test_missing_queue_or_exchange_raises_on_broker_j(broker_j_url: str) -> None
             with pytest.raises(InvalidDestinationError, match=r"nosuch\..*create the destination on the broker"):
                 session.create_producer(wrong).send("x")
         assert session.create_consumer("queue:///live.still").receive(0.0) is None
+
+
+@pytest.mark.parametrize("client_id", [True, False], ids=["client id", "no client id"])
+def test_unsubscribe_without_permission_raises_and_keeps_the_messages(artemis: Any, client_id: bool) -> None:
+    name = f"sub-{secrets.token_hex(4)}"
+    topic = jmsclient.Topic(f"{STRICT}{name}")
+    identity = f"live-{secrets.token_hex(4)}" if client_id else None
+    subscribe = jmsclient.Session.create_durable_consumer if client_id else jmsclient.Session.create_shared_durable_consumer
+    with jmsclient.connect(artemis.url, client_id=identity) as administrator:
+        administrator.administration.create_topic(topic.name)
+        subscribe(administrator.create_session(), topic, name).close()
+        administrator.send(topic, "kept")
+    with (
+        jmsclient.connect(artemis.as_application(artemis.url), client_id=identity) as application,
+        pytest.raises(JmsClientError, match="permission"),
+    ):
+        application.create_session().unsubscribe(name)
+    with jmsclient.connect(artemis.url, client_id=identity) as administrator:
+        session = administrator.create_session()
+        with subscribe(session, topic, name) as consumer:
+            assert bodies(consumer, 1) == ["kept"]
+        session.unsubscribe(name)
 
 
 def test_send_to_full_address_times_out_waiting_for_credit(artemis_url: str) -> None:
