@@ -1,9 +1,11 @@
 """`batch_wait` applies only while a batch can still grow."""
 
+import threading
+
 import pytest
 
 from jmsclient import Message, Worker
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 BUFFER_BYTES = 100_000
 
@@ -54,3 +56,26 @@ def test_light_traffic_gets_the_full_wait_and_the_next_burst_gets_none(backend, 
         assert batches == [[size, size]]
         backend.deliver("rows", rows([10] * 40))
         wait_until(lambda: sum(map(len, batches)) > 32)
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+@pytest.mark.parametrize(("running", "expected"), [(2, [2, 8]), (5, [5, 10])], ids=["no refill", "refill"])
+def test_backlog_waits_for_a_running_call_only_if_its_end_refills_the_buffer(
+    backend, with_manual_clock, clock, concurrency, running, expected
+):
+    worker, sizes = with_manual_clock(Worker(backend.url)), []
+
+    @worker.trigger("rows", batch=10, batch_wait=5, prefetch=10, concurrency=concurrency)
+    def store(batch: list[bytes]):
+        sizes.append(len(batch))
+        assert backlog_arrived.wait(TIMEOUT)
+
+    backlog_arrived = threading.Event()
+    backend.deliver("rows", rows([10] * running))
+    with worker:
+        wait_until(lambda: sizes or clock.advance(1))
+        backend.deliver("rows", rows([10] * 30))
+        wait_until(lambda: worker.triggers["rows"].buffer["fetched"] >= 10)
+        backlog_arrived.set()
+        wait_until(lambda: len(sizes) >= 3)
+    assert sizes[:2] == expected
