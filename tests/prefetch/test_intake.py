@@ -403,3 +403,72 @@ def test_presettled_message_arriving_after_close_is_reported_discarded(receiver:
     intake.delivered(late)
     assert discarded == [("unread", ["ID:1"])]
     assert receiver.settled == [(["2"], "release")]
+
+
+@pytest.mark.rule("RA-9")
+def test_withdrawn_demand_is_replaced_by_what_fits(receiver: Any, create_intake: IntakeFactory) -> None:
+    """The consumer may have emptied the buffer during the withdrawal, and then nothing else would request a message."""
+    intake = create_intake(window=1000, window_bytes=100_000)
+    intake.start()
+    receiver.put(size=50)
+    intake.check_out(1)
+    for _ in range(6):
+        receiver.put(size=25_000)
+    assert bodies(intake.check_out(10)) == ["2", "3", "4", "5"]
+
+
+@pytest.mark.rule("RA-26")
+def test_expired_message_for_the_owner_to_dead_letter_is_counted_once(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
+    intake.dead_letters_expired = True
+    receiver.expire = list  # the broker takes none back
+    intake.start()
+    receiver.put(expires_at=1.0)
+    assert bodies(intake.check_out(1)) == ["1"]
+    assert balanced(intake)
+
+
+def test_late_message_of_lost_connection_is_not_buffered_beside_its_redelivery(receiver: Any) -> None:
+    kind = type(receiver)
+    old, new = kind(), kind()
+
+    class Reconnecting(kind):  # type: ignore[misc, valid-type]
+        present: Any = old
+
+    reconnecting = Reconnecting()
+    intake = old.sink = new.sink = Intake(window=5, clock=ManualClock(), on_arrival=lambda: None)
+    intake.attach(reconnecting)
+    intake.start()
+    reconnecting.present = new
+    intake.renewed()
+    old.put()
+    redelivered = new.put()
+    assert intake.check_out(5) == [redelivered]
+
+
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_new_connection_is_suspended_only_if_the_old_one_was(receiver: Any, is_suspended: bool) -> None:
+    kind = type(receiver)
+
+    class Reconnecting(kind):  # type: ignore[misc, valid-type]
+        present: Any = kind()
+
+    reconnecting = Reconnecting()
+    intake = Intake(window=5, clock=ManualClock(), on_arrival=lambda: None)
+    intake.attach(reconnecting)
+    intake.set_suspended(is_suspended)
+    changes: list[bool] = []
+    receiver.set_suspended = changes.append
+    reconnecting.present = receiver
+    intake.renewed()
+    assert any(changes) == is_suspended
+
+
+@pytest.mark.rule("RA-13")
+def test_ended_demand_fetches_nothing_from_provider_that_cannot_drain(receiver: Any, create_intake: IntakeFactory) -> None:
+    receiver.can_drain = False
+    intake = create_intake()
+    intake.start()
+    intake.end_demand(None)
+    receiver.put()
+    assert (intake.buffered, intake.counters.granted) == (0, 0)
