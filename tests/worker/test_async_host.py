@@ -20,12 +20,10 @@ from jmsclient.transport.contract import Verb
 from tests.support.recorded import named, verbs
 from tests.support.waiting import async_wait_until, wait_until
 from tests.support.worker import BlockedConnect, create_worker, open_resources
-from tests.worker import test_startup
 
 Q, OUT = "queue:///orders", "queue:///invoices"
 RECONNECT = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05&max_reconnect_attempts=100000"
 TENANT: ContextVar[str] = ContextVar("tenant")
-events = test_startup.events
 LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 NEW_LOOP: ContextVar[Any] = ContextVar("new_loop")
 
