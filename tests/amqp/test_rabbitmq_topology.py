@@ -11,6 +11,7 @@ from jmsclient.errors import IllegalStateError, InvalidDestinationError, Resourc
 from jmsclient.transport.contract import NotAQueueError
 from tests.support.amqp.dead_letters import count, failing_worker, receive_all
 from tests.support.amqp.rabbitmq import channel_to, depth, publish, reconnect, texts
+from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
@@ -177,14 +178,17 @@ def test_stream_redelivers_only_unacknowledged_messages(connection, channel, str
 
 
 @pytest.mark.parametrize("bodies", ["d", "defg"])
-def test_recreated_stream_is_read_from_its_beginning(connection, channel, stream, events, bodies):
-    consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
-    assert [consumer.receive(20).body for _ in "abc"] == list("abc")
-    channel.queue_delete(stream)
-    channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
-    reconnect(connection._core.transport)
-    publish(channel, "", stream, *bodies)
-    assert "".join(consumer.receive(20).body for _ in bodies) == bodies
+def test_recreated_stream_is_read_from_its_beginning(url, channel, stream, events, bodies):
+    with Proxy(url) as proxy, connect(proxy.url) as connection:
+        consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
+        assert [consumer.receive(20).body for _ in "abc"] == list("abc")
+        proxy.swallow("from the broker")  # otherwise the consumer may reopen while the stream is missing, and fail
+        channel.queue_delete(stream)
+        channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
+        proxy.heal()
+        wait_until(lambda: texts(events, "link_back"))
+        publish(channel, "", stream, *bodies)
+        assert "".join(consumer.receive(20).body for _ in bodies) == bodies
     assert ["created again" in text for text in texts(events, "stream_position")] == [True]
 
 
