@@ -19,7 +19,7 @@ NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": F
         ({}, "quorum", {"kind": "topic"}, session.AmqpReceiver),
         ({}, "stream", {}, session.StreamReceiver),
         ({}, None, {"pre_settled": True, "default_outcome": "released"}, session.ReleasingReceiver),
-        ({"returns_uncounted": True}, "quorum", {}, session.QuorumReceiver),
+        ({"returns_uncounted": True}, "quorum", {}, session.CountingQuorumReceiver),
         ({"returns_uncounted": True}, "classic", {}, session.AmqpReceiver),
         ({"keeps_returned": True}, None, {"kind": "topic"}, session.RedeliveringReceiver),
         ({"keeps_returned": True}, None, {"kind": "durable"}, session.RedeliveringReceiver),
