@@ -16,7 +16,7 @@ NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": F
 @pytest.mark.parametrize(
     ("quirks", "queue_type", "spec", "expected"),
     [
-        ({}, "quorum", {"kind": "topic"}, session.AmqpReceiver),
+        ({}, "quorum", {"kind": "topic"}, session.QuorumReceiver),
         ({}, "stream", {}, session.StreamReceiver),
         ({}, None, {"pre_settled": True, "default_outcome": "released"}, session.ReleasingReceiver),
         ({"returns_uncounted": True}, "quorum", {}, session.CountingQuorumReceiver),
