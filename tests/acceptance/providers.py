@@ -69,6 +69,7 @@ EXCEPTIONS = {
         "strict_amqp",
     ),
     "needs a redelivery delay of 0 for the order; no message was lost": RESTRICTED,
+    "needs a redelivery delay of 0": RESTRICTED,  # each return would wait for it
     "needs the right to create a subscription": RESTRICTED,
     "needs the right to receive from the expiry queue": RESTRICTED,
     "needs the right to read a queue's depth": ("strict_amqp",),

@@ -2,9 +2,12 @@
 
 import threading
 
-from jmsclient import Delivery, Retry, TransientError
+from jmsclient import Delivery, Retry, TransientError, TriggerOptions
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import TIMEOUT, expect, numbers, wait_for_runs
+from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_for_runs
+
+EARLY_RESUMES = 25
+"""More than the default delivery limit of any broker."""
 
 
 @scene
@@ -38,3 +41,41 @@ def messages_with_one_key_keep_their_order(stage):
     with stage.worker(book, concurrency=3, order_by="customer", retry=Retry(1, first=0.1)):
         wait_for_runs(runs, len(orders))
     expect("runs by customer", sorted(runs, key=lambda order: order[0]), sorted(orders))
+
+
+@scene
+def suspended_trigger_outlasts_a_long_outage(stage):
+    runs, failures = [], []
+
+    def book(order: str):
+        if order == "2" and len(failures) < EARLY_RESUMES:
+            failures.append(order)
+            raise TransientError(order)
+        runs.append(order)
+
+    if stage.target.redelivery_delay:
+        raise NotApplicable("a redelivery delay of 0")
+    stage.send(*numbers(12))
+    with stage.worker(book, on_retry_failure="suspend", monitor=lambda: True, options=TriggerOptions(monitor_interval=0.02)):
+        wait_for_runs(runs, 12)
+    expect("runs", runs, numbers(12))
+
+
+@scene
+def restart_during_a_retry_keeps_the_order(stage):
+    runs, has_failed = [], threading.Event()
+
+    def book(order: str):
+        if order == "10" and not has_failed.is_set():
+            has_failed.set()
+            raise TransientError(order)
+        runs.append(order)
+
+    stage.send(*numbers(20))
+    with stage.worker(book, retry=Retry(1, first=20)) as worker:
+        expect("the handler has failed", has_failed.wait(TIMEOUT), True)
+        worker.stop(2)
+    stage.wait_for_returns()
+    with stage.worker(book):
+        wait_for_runs(runs, 20)
+    stage.expect_order("runs", runs, numbers(20))

@@ -486,3 +486,45 @@ def test_two_workers_share_decided_messages_without_counting_duplicates(
         wait_until(lambda: len(ran) >= 30)
         assert [worker.triggers[Q].pipeline.counters.duplicate for worker in workers] == [0, 0]
     assert sorted(ran) == ids
+
+
+@pytest.mark.rule("TR-59")
+def test_suspended_trigger_applies_only_decisions_that_need_no_handler(backend, history, monkeypatch):
+    monkeypatch.setattr(parked, "POLL_LIMIT", 2)
+    monkeypatch.setattr(parked, "POLL_INTERVAL", 600)
+    worker, ran = Worker(backend.url, history=history), []
+
+    @worker.trigger(Q)
+    def book(order: str):
+        ran.append(order)
+
+    with worker:
+        trigger = worker.triggers[Q]
+        trigger.suspend()
+        wait_until(lambda: trigger.state == "suspended")
+        for id_ in "123456":
+            park(history, id_, id_)
+            history.decide(Q, id_, Status.DUPLICATE if id_ == "6" else Status.NEW, "operator")
+        trigger.pipeline.poll_decided()
+        wait_until(lambda: state(history, "6") is State.COMPLETED)
+        assert ran == []
+        trigger.resume()
+        wait_until(lambda: len(ran) == 5)
+    assert ran == list("12345")
+
+
+@pytest.mark.rule("TR-59")
+def test_suspended_trigger_runs_a_complete_join_set(backend, tmp_path):
+    worker, ran = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db"), []
+
+    def suspend_first(message):
+        worker.triggers["ship"].suspend()
+        return message.text
+
+    @worker.join([Q, "phone"], "xor", activation=suspend_first, name="ship")
+    def ship(order: str):
+        ran.append(worker.triggers["ship"].state)
+
+    with worker:
+        backend.deliver(Q, "1")
+        assert wait_until(lambda: ran) == ["suspended"]

@@ -149,12 +149,13 @@ def test_messages_released_behind_failed_ones_run_without_a_history(backend, eve
     @worker.trigger(Q, prefetch=10, **order, **policy)
     def book(order: str):
         ran.append(order)
-        if order in ("00", "02"):
+        if order in ("00", "02") and ran.count(order) == 1:
             raise TransientError
 
     with worker:
         wait_until(lambda: worker.triggers[Q].resume() or not (backend.waiting(Q) or backend.unsettled(Q)))
-    assert ran == ORDERS[:6]
+    keeps_failed = "on_retry_failure" in policy and "transacted" not in order
+    assert ran == sorted(ORDERS[:6] + (["00", "02"] if keeps_failed else []))
     assert [event.name for event in events].count("order_needs_history") == 1
 
 

@@ -375,3 +375,28 @@ def test_and_join_commits_its_writes_with_its_set(backend: ScriptedBackend, tmp_
         assert database.execute("SELECT * FROM bookings").fetchall() == [("ab", 2)]
         assert (history.statistics(), history.in_doubt(J)) == ({"joined": 2, "completed": 1}, [])
     engine.dispose()
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_async_activation_is_refused(backend, tmp_path, is_hidden):
+    async def order_id(message):
+        return message.text
+
+    def ship(order: str): ...
+
+    def start(activation):
+        worker = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db")
+        worker.join(["web", "phone"], "xor", activation=activation, name="ship")(ship)
+        worker.start()
+        return worker
+
+    if not is_hidden:
+        with pytest.raises(ConfigurationError, match="expected a plain function"):
+            start(order_id)
+        return
+    worker = start(lambda message: order_id(message))
+    try:
+        backend.deliver("web", "1")
+        wait_until(lambda: worker.triggers["ship"].counters["dead_lettered"] == 1)
+    finally:
+        worker.stop()
