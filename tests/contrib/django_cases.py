@@ -67,6 +67,21 @@ if connections["default"].vendor == "mysql":
     FIRST_CALLS["deadlocks"] = (lambda: execute("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213"), 2, None)
 
 
+def test_on_commit_callback_is_listed_with_its_line(jms, worker):
+    lines = []
+
+    def notify():
+        lines.extend(line.partition(":")[0] for _, _, line in worker.triggers["in"].long_runs(0))
+
+    @worker.trigger("in")
+    def handle(cents: str, atomic: HistoryTransaction):
+        transaction.on_commit(notify)
+
+    jms.run(worker)
+    jms.send("in", "5")
+    assert (jms.dead_letters, lines) == ([], ["notify() at django_cases.py"])
+
+
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"outbox": True, "non_persistent": "bypass"}], ids=str)
 def test_on_commit_callback_sends_unless_transaction_rolls_back(jms, worker, settings):
     @worker.trigger("in", **settings)
