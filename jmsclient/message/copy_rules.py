@@ -68,8 +68,10 @@ _TRANSIT_PREFIXES: Final = tuple(name[:-1] for name in _TRANSIT_NAMES if name.en
 _ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"
 """Artemis and ActiveMQ Classic show an AMQP annotation to Java clients as a property with this prefix."""
 
-_ID_PROPERTIES: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
-"""The properties that hold the sender's message id if a provider has replaced it. Artemis sets `NATIVE_MESSAGE_ID`."""
+NATIVE_ID: Final = "NATIVE_MESSAGE_ID"
+"""The property in which Artemis shows a Java client the id of an AMQP message, whose JMSMessageID can change at each read."""
+_ID_PROPERTIES: Final = (ORIGINAL_ID, NATIVE_ID)
+"""The properties that hold the sender's message id if a provider has replaced it."""
 _PER_SEND_PROPERTIES: Final = frozenset(
     (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
