@@ -64,9 +64,10 @@ def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> N
     with _open_history(url, namespace) as store:
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger, id)
-        keys = [(name, source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for source in SOURCES]
+        id_ = scope.resolve_id(trigger, id)
+        keys = [(name, source) for name in dict.fromkeys((stored_id(id_), stored_id_from_listing(id_))) for source in SOURCES]
         results = zip(keys, store.lookup_many(trigger, keys), strict=True)
-        entries = [_summary(trigger, id, source, entry) for (_, source), entry in results if entry is not None]
+        entries = [_summary(trigger, id_, source, entry) for (_, source), entry in results if entry is not None]
         if not entries:
             scope.print_hints(trigger)
     if form == "json":
@@ -134,7 +135,7 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
         scope = HistoryScope(store)
         trigger = scope.resolve(trigger, id)
         try:
-            forget(store, trigger, id, user, source=source)
+            forget(store, trigger, scope.resolve_id(trigger, id), user, source=source)
         except IllegalStateError as error:
             reason = (
                 str(error) if not scope.looks_mistyped(trigger) else f"no record of {id!r} in trigger {display_name(trigger)!r}"

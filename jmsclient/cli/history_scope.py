@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import cached_property
 from itertools import chain
 
@@ -10,6 +10,7 @@ from jmsclient.cli.output import echo
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
+from jmsclient.message.sender_ids import jms_ids
 from jmsclient.transport.redaction import redact
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 from jmsclient.worker.trigger_tables import TriggerTables
@@ -48,6 +49,14 @@ class HistoryScope:
         # The store is empty, or it cannot list its triggers.
         return match_trigger(trigger, [name for name in (trigger, default) if self._has_entry(name, message_id)])
 
+    def resolve_id(self, trigger: str, id_: str) -> str:
+        """Return the JMS id under which the trigger has recorded a sender's own id, or else `id_`. Raises ConfigurationError."""
+        if self._has_entry(trigger, id_):
+            return id_
+        recorded = [jms_id for jms_id in jms_ids(id_) if self._has_entry(trigger, jms_id)]
+        check_one_message(id_, recorded)
+        return recorded[0] if recorded else id_
+
     def _has_entry(self, trigger: str, message_id: str | None) -> bool:
         """Return whether the trigger has an entry for this id or, without an id, any unfinished message."""
         history = self._history
@@ -80,6 +89,12 @@ class HistoryScope:
     def print_hints(self, trigger: str | None = None) -> None:
         """Print the hints to stderr, which keeps JSON output intact."""
         echo(*self.hints(trigger), err=True)
+
+
+def check_one_message(sender_id: str, found_ids: Collection[str]) -> None:
+    """Raise ConfigurationError if senders have used this id with several types, such as a number and a string."""
+    if len(found_ids) > 1:
+        raise ConfigurationError(f"{sender_id!r} names several messages; give one of these ids: {', '.join(sorted(found_ids))}")
 
 
 def unsearched_histories(searched_url: str | None) -> list[str]:

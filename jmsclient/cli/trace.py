@@ -18,6 +18,7 @@ from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
 from jmsclient.jms.connection import Connection
+from jmsclient.message.sender_ids import jms_ids
 from jmsclient.operations.browse import can_hold_messages
 from jmsclient.operations.trace import Trace, TraceStep
 
@@ -63,7 +64,7 @@ def trace(
     for file in journals:
         if not os.path.isfile(file):
             raise ConfigurationError(f"--journal {file!r}: there is no such file")
-    message_trace = Trace([id], triggers)
+    message_trace = Trace([id, *jms_ids(id)], triggers)
     message_trace.read_journals(journals)
     if url is not None:
         with message_trace.querying("the broker"), open_connection(url, "trace") as connection:
