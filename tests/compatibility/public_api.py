@@ -276,7 +276,7 @@ def documented_objects():
 
 
 def names_to_pin(listed, current, documented):
-    """Return the listed names and the documented new ones. A parameter counts as documented together with its function."""
+    """Return the listed names and the documented new ones, each with all its parameters."""
 
     def is_documented(key):
         kind, _, name = key.partition(" ")
@@ -284,7 +284,9 @@ def names_to_pin(listed, current, documented):
             return name.partition("(")[0].replace(":", ".") in documented
         return kind not in ("thread", "logger")  # the other kinds have reference pages or are file formats
 
-    return {key: traits for key, traits in current.items() if key in listed or is_documented(key)}
+    return {
+        key: traits for key, traits in current.items() if key in listed or key.partition("(")[0] in listed or is_documented(key)
+    }
 
 
 def main():

@@ -30,5 +30,12 @@ def test_only_incompatible_signatures_are_reported(changed, expected):
 def test_new_names_are_pinned_only_if_documented():
     listed = parse(["python m:old", "thread old"])
     documented = parse(["python m:new", "python m:new(a) | keyword", "event new"])
-    undocumented = parse(["python m:helper", "python m:new.part", "python m:old(b) | optional", "thread new"])
+    undocumented = parse(
+        ["python m:helper", "python m:new.part", "python m:helper(b) | optional", "python m:old.part", "thread new"]
+    )
     assert names_to_pin(listed, listed | documented | undocumented, {"m.new"}) == listed | documented
+
+
+def test_new_parameter_of_a_listed_function_is_pinned():
+    current = parse(["python m:old", "python m:old(b) | optional"])
+    assert names_to_pin(parse(["python m:old"]), current, set()) == current
