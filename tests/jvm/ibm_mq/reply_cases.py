@@ -112,6 +112,36 @@ def test_requeued_request_keeps_that_persistence_unless_its_reply_to_changes(man
         assert wait_until(lambda: manager.get("ANSWERS")).md().getPersistence() == 1
 
 
+@each_way_to_send
+@pytest.mark.parametrize(("queue", "rule"), [("AMQ.5F", None), ("AMQ.5F", "jms"), ("DYNAMIC.5F", None)])
+def test_refused_persistent_replies_are_each_sent_once_as_non_persistent(manager, tmp_path, settings, queue, rule):
+    runs = []
+
+    def answer(delivery):
+        runs.append(delivery.attempt)
+        for number in range(6):
+            delivery.reply(f"part {number}", rule=rule, persistent=number % 3 != 1)
+
+    request_from_java(manager, f"queue://QM1/{queue}")
+    with responder(tmp_path, answer, **settings):
+        wait_until(lambda: manager.depth(queue) >= 6)
+    assert [bytes(manager.get(queue).data())[-1:] for _ in range(6)] == [b"%d" % number for number in range(6)]
+    assert (runs, manager.depth(queue), manager.depth("DLQ")) == ([1], 0, 0)
+
+
+@each_way_to_send
+def test_reply_to_a_queue_deleted_while_open_is_dropped(manager, tmp_path, caplog, settings):
+    runs = []
+    with responder(tmp_path, lambda delivery: runs.append(delivery.reply("450")), **settings):
+        request_from_java(manager, "queue://QM1/AMQ.5F")
+        wait_until(lambda: manager.get("AMQ.5F"))
+        manager.missing.add("AMQ.5F")
+        for queue in ("AMQ.5F", "AMQ.60"):
+            request_from_java(manager, f"queue://QM1/{queue}")
+        wait_until(lambda: "is dropped" in caplog.text and manager.get("AMQ.60"))
+    assert (len(runs), manager.depth("PRICES"), manager.depth("DLQ")) == (3, 0, 0)
+
+
 def test_persistent_send_to_a_dynamic_queue_names_the_remedy(connection):
     with pytest.raises(MessageFormatError, match=r"2048 .*persistent=False"):
         connection.send("AMQ.5F", "450")

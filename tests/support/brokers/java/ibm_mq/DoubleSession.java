@@ -154,10 +154,11 @@ public class DoubleSession {
 
         public void send(Message message, int mode, int priority, long timeToLive) throws JMSException {
             String name = name(target);
+            if (IbmMqDouble.missing.contains(name)) throw IbmMqDouble.failure(2052, "cannot put to " + name);
             if (IbmMqDouble.putDisabled.contains(name)) throw IbmMqDouble.failure(2051, "cannot put to " + name);
             long now = System.currentTimeMillis(), lifetime = target.getExpiry() < 0 ? timeToLive : target.getExpiry();
             if (target.getPersistence() == DeliveryMode.NON_PERSISTENT) mode = DeliveryMode.NON_PERSISTENT;
-            if (mode == DeliveryMode.PERSISTENT && name.startsWith("AMQ.")) throw IbmMqDouble.failure(2048, "cannot put to " + name);
+            if (mode == DeliveryMode.PERSISTENT && name.matches("(AMQ|DYNAMIC)\\..*")) throw IbmMqDouble.failure(2048, "cannot put to " + name);
             message.setJMSDeliveryMode(mode);
             message.setJMSPriority(target.getPriority() < 0 ? priority : target.getPriority());
             message.setJMSTimestamp(now);

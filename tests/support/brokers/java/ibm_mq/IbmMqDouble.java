@@ -20,7 +20,8 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     /**
      * Queues that cannot be opened (2085). All others exist, except on the queue manager UNKNOWN (2087). Those whose names start with
-     * "AMQ." are temporary dynamic queues, which refuse persistent messages (2048).
+     * "AMQ." or "DYNAMIC." are temporary dynamic queues, which refuse persistent messages (2048). A put to a queue that went missing
+     * after it was opened gives 2052.
      */
     public static final Set<String> missing = ConcurrentHashMap.newKeySet();
     /** Queues that the user may not open (2035). The variable FORBIDDEN_QUEUE can name the first one. */
