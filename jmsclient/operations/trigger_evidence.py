@@ -13,6 +13,8 @@ from jmsclient.destination import display_name
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.notices import Notice
 from jmsclient.message import Message
+from jmsclient.operations.console.process_snapshot import ProcessSnapshot
+from jmsclient.operations.console.processes import read_heartbeats
 from jmsclient.operations.dead_letters import record_of
 from jmsclient.trigger.execution.dead_letters import dead_letter_id
 from jmsclient.worker.subscription_records import REPLACED, TRIGGERS
@@ -32,9 +34,12 @@ class TriggerEvidence:
         if any(notice.text == record.trigger for notice in self._current):
             return None
         if any(notice.name == record.subscription for notice in (*self._current, *self._replaced)):
+            # Triggers on different topics or streams can share a subscription's name, whose record then names only one of them.
+            if any(process.state == "alive" and process.runs(record.trigger) for process in self._processes):
+                return None
             return (
-                f"its trigger was renamed or removed, and subscription {record.subscription!r} has passed to another; "
-                f"start a worker whose trigger has name={record.trigger!r} and retry, or send the message to a queue"
+                f"no worker runs its trigger, and subscription {record.subscription!r} is recorded for another, as after a rename; "
+                f"retry while a worker's trigger has name={record.trigger!r}, or send the message to a queue"
             )
         if self._has_own_entry(message) or record.trigger in self._namespaces.get(self.history.namespace, ()):
             return None
@@ -66,6 +71,10 @@ class TriggerEvidence:
     @cached_property
     def _replaced(self) -> list[Notice]:
         return [] if self.history.notices is None else self.history.notices.read(REPLACED)
+
+    @cached_property
+    def _processes(self) -> list[ProcessSnapshot]:
+        return [] if self.history.notices is None else list(read_heartbeats(self.history.notices))
 
     @cached_property
     def _namespaces(self) -> dict[str, set[str]]:

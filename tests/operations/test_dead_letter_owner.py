@@ -9,7 +9,7 @@ from jmsclient import Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.destination import Queue
 from jmsclient.history import open_history
-from jmsclient.message.dead_letter import ORIGINAL_DESTINATION, SERVICE, SUBSCRIPTION
+from jmsclient.message.dead_letter import KEY, ORIGINAL_DESTINATION, SERVICE, SUBSCRIPTION
 from jmsclient.operations.console.actions import settle_dead_letters
 from jmsclient.operations.console.dead_letter_index import identify
 from jmsclient.operations.console.deployment import Deployment
@@ -155,3 +155,24 @@ def test_console_explains_groups_and_refuses_an_impossible_destination(shop: Sho
 def test_retry_refuses_an_impossible_destination(services):
     code, _, error = services.run(f"dead-letters retry --all --yes --to {'x' * 100_000}")
     assert (code, error) == (2, "jmsclient: the destination has 100,000 characters; expected at most 1,000\n")
+
+
+@pytest.mark.parametrize("key", ["uuid", KEY])
+@pytest.mark.parametrize(
+    ("other", "options", "left"),
+    [
+        ("billing", "", 2),
+        ("billing", "--limit 1", 2),
+        (None, "", 2),
+        ("billing", "--service shop", 1),
+        ("billing", "--from orders", 1),
+        ("shop", "", 0),
+        ("shop", "--limit 1", 1),
+    ],
+)
+def test_unconfirmed_drop_refuses_a_key_of_several_services(services, key, other, options, left):
+    for queue, service in (("orders", "shop"), ("parcels", other)):
+        services.connection.send("DLQ", "tea", properties={ORIGINAL_DESTINATION: f"queue:///{queue}", SERVICE: service, key: "17"})
+    code, _, error = services.run(f"dead-letters drop 17 --yes {options}")
+    assert len(services.letters()) == left
+    assert (code, "--service or --from" in error) == ((2, True) if left == 2 else (0, False))

@@ -217,6 +217,27 @@ def test_history_warning_hides_only_secrets(configure, shown, own, text):
     assert text in warnings
 
 
+def test_renamed_error_destination_is_not_reported_as_ignored(configure):
+    configure('destinations.DLQ.name = "SHOP.DLQ"\ntriggers.orders.error_destination = "DLQ"')
+    assert not config_command.overridden_by_code(worker_on("orders"))
+    assert config_command.overridden_by_code(worker_on("orders", error_destination="failed"))
+
+
+@pytest.mark.parametrize(("forbidden", "code"), [("DLQ", 0), ("SHOP.DLQ", 1)])
+@pytest.mark.parametrize("selection", [[], ["--queue", "DLQ"]])
+def test_forbidden_default_queue_is_only_a_note_if_renamed(configure, monkeypatch, capsys, forbidden, code, selection):
+    def peek(connection, queue, *_):
+        if queue.name == forbidden:
+            raise ConfigurationError("not authorized")
+        return []
+
+    configure('destinations.DLQ.name = "SHOP.DLQ"', URL="embedded:?store=shop.db")
+    connect().close()
+    monkeypatch.setattr("jmsclient.cli.dead_letters.peek_messages", peek)
+    assert main(["dead-letters", "list", *selection]) == code
+    assert f"{forbidden} was not searched" in capsys.readouterr().err
+
+
 def test_renamed_default_dead_letter_queue_warns_and_both_queues_are_searched(configure, shown, capsys, caplog):
     configure('destinations.DLQ.name = "SHOP.DLQ"', URL="embedded:?store=shop.db")
     worker = worker_on("orders", lambda: 1 / 0)

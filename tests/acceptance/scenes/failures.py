@@ -81,3 +81,39 @@ def command_lists_and_requeues_a_dead_letter(stage):
         stage.cli("dead-letters", "retry", "--all", "--queue", stage.failed)
         wait_for_runs(runs, 3)
     expect("runs", runs, ["bad", "good", "bad"])
+
+
+@scene
+def command_requeues_a_subscriptions_dead_letter_but_cannot_delay_it(stage):
+    topic, name = stage.subscription()
+    stage.require_browsing(stage.failed)
+    runs = []
+
+    def book(order: str):
+        runs.append(order)
+        if len(runs) == 1:
+            raise KeyError(order)
+
+    with stage.worker(book, topic, subscription=name):
+        stage.send("bad", to=topic)
+        wait_for_runs(runs, 1)
+    retry = (
+        "dead-letters",
+        "retry",
+        "bad",
+        "--queue",
+        stage.failed,
+        "--history",
+        stage.history_url,
+        "--namespace",
+        stage.namespace,
+    )
+    try:
+        refusal = stage.cli(*retry, "--delay", "3600")
+    except AssertionError as error:
+        refusal = str(error)
+    assert "remains a dead letter" in refusal, f"the delay was ignored: {refusal}"
+    stage.cli(*retry)
+    with stage.worker(book, topic, subscription=name):
+        wait_for_runs(runs, 2)
+    expect("runs", runs, ["bad", "bad"])
