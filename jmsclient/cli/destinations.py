@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
 import click
@@ -22,6 +22,7 @@ from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.connection import core_of
+from jmsclient.message.sender_ids import jms_ids
 from jmsclient.operations.browse import is_missing_queue
 from jmsclient.system.shell import quote_argument
 
@@ -150,8 +151,19 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
                 raise
             pause = suggest(f"destinations pause consumption {quote_argument(display_name(origin), 'SOURCE')}", "url")
             raise click.ClickException(f"{error}: first run {pause}") from error
+        if found := _find_sender_ids(administration, origin, [id_ for id_, _ in result.refused if id_ in ids]):
+            second = administration.move(origin, destination, selector, message_ids=list(found.values()))
+            refused = tuple(refusal for refusal in result.refused if refusal[0] not in found)
+            result = replace(result, done=result.done + second.done, refused=refused + second.refused)
     _print_move_result(result, form)
     return _EXIT_FAILURE if result.refused else 0
+
+
+def _find_sender_ids(administration: Administration, queue: Destination, ids: list[str]) -> dict[str, str]:
+    """Return the JMS id for each of `ids` that is a sender's own id of a message on the queue."""
+    candidates = {jms_id: id_ for id_ in ids for jms_id in jms_ids(id_)}
+    listed = {info.message_id for info in administration.messages(queue)} if candidates else set()
+    return {id_: jms_id for jms_id, id_ in candidates.items() if jms_id in listed}
 
 
 def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: bool, url: str | None) -> None:

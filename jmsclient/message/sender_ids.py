@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from uuid import UUID
 
 STRING_ID_PREFIX = "ID:AMQP_NO_PREFIX:"
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -19,7 +20,7 @@ def jms_ids(sender_id: str) -> list[str]:
     if sender_id.isdecimal():
         ids.append(f"ID:AMQP_ULONG:{sender_id}")
     if _UUID.fullmatch(lower):
-        ids += [f"ID:AMQP_UUID:{lower}", f"ID:{lower}"]  # Artemis's Java client shows the second form
+        ids += [f"ID:AMQP_UUID:{lower}", f"ID:{UUID(lower, version=1)}"]  # Artemis's Java client overwrites the version
     if _HEX_BYTES.fullmatch(lower):
         ids.append(f"ID:AMQP_BINARY:{sender_id.upper()}")
         if len(lower) == _IBM_MQ_ID_DIGITS:

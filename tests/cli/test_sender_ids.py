@@ -6,6 +6,7 @@ import pytest
 
 from jmsclient import Queue, Worker, connect
 from jmsclient.cli.main import main
+from jmsclient.cli.send_saved import copy_sender
 from jmsclient.history import open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.copies import ORIGINAL_ID
@@ -19,6 +20,7 @@ each_type = pytest.mark.parametrize(
     [
         ("order-17", "ID:AMQP_NO_PREFIX:order-17"),
         (UUID.upper(), f"ID:AMQP_UUID:{UUID}"),
+        (UUID, f"ID:{UUID.replace('-4', '-1')}"),
         ("17", "ID:AMQP_ULONG:17"),
         ("ff00", "ID:AMQP_BINARY:FF00"),
         ("xy", "ID:AMQP_BINARY:7879"),
@@ -71,6 +73,15 @@ def test_console_finds_the_senders_id(history, own_id, jms_id):
         park(history, jms_id)
         connection.send("DLQ", "tea", properties={ORIGINAL_ID: jms_id, "uuid": "other"})
         assert [row["state"] for row in console.messages.find(own_id, 0)["items"]] == ["in_doubt", "dead_letter"]
+
+
+def test_move_finds_the_senders_id(capsys):
+    with connect() as connection, copy_sender(connection, print) as send:
+        content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:AMQP_BINARY:FF00", destination="queue:///old")
+        send(Queue("old"), [content])
+        connection.send("new", "coffee")
+    assert main(["destinations", "move", "old", "new", "--id", "ff00", "--id", "absent"]) == 1
+    assert "1 moved, 1 not moved" in "".join(capsys.readouterr())
 
 
 def test_key_takes_precedence_over_another_messages_sender_id():

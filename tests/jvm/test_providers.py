@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from jmsclient import connect
 from tests.jvm.deployment import PRELUDE, Deployment
 from tests.support.brokers.artemis import UNBROWSABLE
 from tests.support.brokers.fixtures import started
@@ -45,6 +46,16 @@ def test_conformance_and_api_checks_pass(shop):
     summary = shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", *checks)
     assert "passed" in summary
     assert "skipped" not in summary
+
+
+@on(ArtemisCore)
+def test_dead_letter_that_is_stored_as_amqp_names_the_url_that_works(shop):
+    amqp_url = shop.url.replace("artemis", "amqp", 1).partition("?")[0]
+    with connect(amqp_url) as connection:
+        connection.send(shop.queue, "tea")
+    drop = ("dead-letters", "drop", "--all", "--yes", "--queue", shop.queue)
+    assert "amqp://" in shop.cli(*drop, code=1)
+    assert "was deleted" in shop.cli(*drop, "--url", amqp_url)
 
 
 @on(ArtemisCore)
