@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from jmsclient.errors import MessageFormatError, describe_error
 from jmsclient.message.dead_letter import FAILED_RUN, ORIGINAL_DESTINATION, PREFIX
 
 if TYPE_CHECKING:
@@ -77,6 +78,10 @@ _PER_SEND_PROPERTIES: Final = frozenset(
 )
 """The properties that describe one particular send, such as its user and time. A forward is a new send, so it drops them."""
 
+UNREADABLE: Final = "JMS_jmsclient_unreadable"
+"""The property that holds the decoding error."""
+_MAX_ERROR_LENGTH: Final = 500
+
 Value = TypeVar("Value")
 
 
@@ -84,6 +89,11 @@ def is_transit_metadata(name: str) -> bool:
     """Return whether a property or annotation controls or records a single delivery, and so must not be sent again."""
     name = name.removeprefix(_ANNOTATION_PREFIX)
     return name in _TRANSIT_NAMES or name.startswith(_TRANSIT_PREFIXES)
+
+
+def unreadable_mark(error: MessageFormatError) -> dict[str, str]:
+    """Return the property that a copy gains if its original could not be decoded."""
+    return {UNREADABLE: describe_error(error, _MAX_ERROR_LENGTH)}
 
 
 def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:

@@ -10,15 +10,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from jmsclient.errors import MessageFormatError, describe_error
+from jmsclient.errors import MessageFormatError
 from jmsclient.message.content import Content, MessageKind, PlainContent
 from jmsclient.message.conversion import PropertyValue
-from jmsclient.message.copy_rules import FULL_SIZE, LARGE_SIZE
+from jmsclient.message.copy_rules import FULL_SIZE, LARGE_SIZE, UNREADABLE, unreadable_mark
 from jmsclient.message.envelope import encode
 
-UNREADABLE = "JMS_jmsclient_unreadable"
-"""The property that holds the decoding error."""
-MAX_ERROR_LENGTH = 500
+__all__ = ["UNREADABLE", "envelope_of", "readable", "substitute_for"]
 
 HEADERS = ("destination", "persistent", "priority", "timestamp", "correlation_id", "reply_to", "type")
 
@@ -60,7 +58,7 @@ def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
         body=raw,
         properties={
             **_read_or_default(lambda: _sendable_properties(content), {}),
-            UNREADABLE: describe_error(error, MAX_ERROR_LENGTH),
+            **unreadable_mark(error),
         },
         message_id=_read_or_default(lambda: content.message_id, None),
         destination=header("destination"),
