@@ -78,7 +78,7 @@ class BrokenService:
 @pytest.fixture
 def service(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.5)
     with connect(URL) as connection, open_history(HISTORY, namespace="shop") as history:
         yield BrokenService(connection, history, capsys)
 
@@ -109,7 +109,7 @@ def test_each_kind_of_message_runs_once_after_its_repair(service, tool, expired)
     with worker:
         for source in "+".join(expected).split("+"):
             service.connection.send(source, source, properties={"order": 17, "uuid": source})
-        wait_until(lambda: (len(service.letters()), len(service.history.in_doubt())) == (14, 4))
+        wait_until(lambda: len(service.history.in_doubt()) == 4 and len(service.letters()) == 14)
 
     service.expire(expired)
     service.is_fixed = True
