@@ -65,9 +65,10 @@ class JoinPolicy:
         if item.failed_run is not None and reply.entry is not None and not _can_restart_set(reply, item.failed_run):
             if reply.entry.state is State.FAILED:  # the set is being dead-lettered
                 return Defer(ENTRY_CHANGED_DELAY)
-            self._counters.duplicate += 1
-            self._emit("duplicate", item, logging.INFO, "was already requeued and its join set has run: acknowledged")
-            return MarkCompleted("joined")
+            if reply.done or item.entry is not None:  # otherwise nothing shows that it ever belonged to this set
+                self._counters.duplicate += 1
+                self._emit("duplicate", item, logging.INFO, "was already requeued and its join set has run: acknowledged")
+                return MarkCompleted("joined")
         if not reply.done and join.kind == "and":
             return (yield from self._in_doubt(item, "join_taken"))
         text = f"joins {activation}" if reply.done else f"is not the first message of activation {activation}: not run"

@@ -19,6 +19,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.entries import Claim
+from jmsclient.message.dead_letter import FAILED_RUN
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
@@ -400,3 +401,19 @@ def test_async_activation_is_refused(backend, tmp_path, is_hidden):
         wait_until(lambda: worker.triggers["ship"].counters["dead_lettered"] == 1)
     finally:
         worker.stop()
+
+
+@pytest.mark.rule("TR-70")
+def test_dead_letter_of_another_run_is_parked_if_its_set_has_finished(backend, history):
+    worker = Worker(backend.url, history=history)
+
+    @worker.join([A, B], "and", "activation", name=J)
+    def book(messages: list[Message]): ...
+
+    with worker:
+        backend.deliver(A, part("a", "a1"))
+        backend.deliver(B, part("b", "b1"))
+        wait_until(lambda: worker.triggers[J].counters["completed"] == 3)
+        backend.deliver(A, Message("a", properties={"uuid": "a2", "activation": "x", ORIGINAL_DESTINATION: A, FAILED_RUN: "other"}))
+        wait_until(lambda: len(backend.settlements) == 3)
+    assert [(message.id, message.reason) for message in history.in_doubt(J)] == [("a2", "join_taken")]
