@@ -7,6 +7,7 @@ import pytest
 from jmsclient import MessageFormatError
 from jmsclient.message.envelope import decode, encode
 from jmsclient.message.typed_bodies import convert_content, converter
+from jmsclient.trigger.state.work_item import readable_body_hash
 from jmsclient_amqp.primitives import NULL, binary, described, symbol
 from tests.support.amqp.sections import content, properties
 
@@ -46,3 +47,9 @@ def test_bad_compression_is_refused(monkeypatch, body, encoding, problem):
     monkeypatch.setattr("jmsclient.message.text_codec.MAX_DECOMPRESSED_BYTES", 100)
     with pytest.raises(MessageFormatError, match=problem):
         convert_content(converter(bytes), labelled(body, "text/plain", encoding))
+
+
+def test_body_check_hashes_the_bytes_as_in_a_stored_copy():
+    received = labelled(PROTOBUF, "text/plain")
+    assert readable_body_hash(received) == readable_body_hash(decode(encode(received)))
+    assert readable_body_hash(received) != readable_body_hash(labelled(PROTOBUF * 2, "text/plain"))
