@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import sqlite3
+import threading
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -112,6 +113,10 @@ class Sqlite3Driver(Driver):
         return False
 
 
+class _ThreadLifetime:
+    """A thread-local value, which its thread releases as it ends."""
+
+
 class _KeptFile:
     """The file and original settings of a connection that its thread keeps. The connection is closed when the thread ends."""
 
@@ -125,7 +130,10 @@ class _KeptFile:
         if has_wal := driver.execute("PRAGMA journal_mode").rows[0][0] == "wal":
             fork_locks.add(path)  # an idle connection holds file locks only in this mode
         self.may_skip_flush = has_wal and self.synchronous > _SYNCHRONOUS_NORMAL  # other modes would risk corruption
-        self.close = weakref.finalize(self, _close, driver.raw, self.process, path if has_wal else None)
+        # A traceback can keep this object alive after its thread has ended, and sqlite3 lets no other thread close the connection.
+        self._local = threading.local()
+        self._local.lifetime = _ThreadLifetime()
+        self.close = weakref.finalize(self._local.lifetime, _close, driver.raw, self.process, path if has_wal else None)
         self.close.atexit = False
 
 
