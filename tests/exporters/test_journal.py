@@ -187,20 +187,22 @@ def test_full_disk_is_reported_once_and_dropped_lines_counted(
 ) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
-    write = os.write
+    write, has_space = os.write, threading.Event()
 
     def failing_write(file: int, data: bytes) -> int:
         if b"torn" in data:
             return write(file, data[:20])
-        if b"refused" in data:
+        # The disk also refuses the line of `journal_failed`. Writing that line would end the outage, and a second one would begin.
+        if journal.run.encode() in data and not has_space.is_set():
             raise OSError(28, "No space left on device")
         return write(file, data)
 
     wait_until(lambda: path.read_bytes().endswith(b"}\n"))
     monkeypatch.setattr(journal_module.os, "write", failing_write)
-    for number in range(2):
-        emit("trigger", "refused", "", number=number)
-        wait_until(lambda number=number: journal.dropped > number)
+    for dropped in (2, 3):  # including `journal_failed`
+        emit("trigger", "refused", "")
+        wait_until(lambda dropped=dropped: journal.dropped >= dropped)
+    has_space.set()
     emit("trigger", "torn", "")
     wait_until(lambda: not path.read_bytes().endswith(b"}\n"))
     emit("trigger", "fine", "")
