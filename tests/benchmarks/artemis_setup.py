@@ -1,6 +1,6 @@
 """Starts Artemis and the Java client for the broker benchmarks, and pins them to CPU cores.
 
-Both processes are stopped when the program exits. If Java, Maven or openssl is missing, the functions raise BenchmarkSkipped.
+Both processes are stopped when the program exits. If Java or Maven is missing, the functions raise BenchmarkSkipped.
 """
 
 from __future__ import annotations

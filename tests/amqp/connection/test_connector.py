@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
-import subprocess
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -18,6 +17,7 @@ from jmsclient.testing import ManualClock
 from jmsclient_amqp.connection import connector
 from tests.support.amqp.connection_errors import QUOTED, SECRET, TIMEOUT, connect, refused, responds_with, server
 from tests.support.amqp.peer import Peer
+from tests.support.certificates import issue
 
 ANSWERS = {
     "HTTP": (b"HTTP/1.1 400 Bad Request\r\n\r\n", ConfigurationError, "HTTP"),
@@ -174,36 +174,19 @@ def test_garbage_after_sasl_raises_connection_lost() -> None:
 
 
 KEY_PASSWORD = "k3y/+%41"
-CA_KEY_USAGE = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # Python 3.13 requires this extension in a CA certificate
-AUTHORITY_KEY_ID = "authorityKeyIdentifier=keyid"
 
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a CA and server certificates: valid, expired, for another host, and without an authority key identifier."""
     folder = tmp_path_factory.mktemp("tls")
-
-    def openssl(*arguments: str) -> None:
-        subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True, timeout=100)
-
-    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    openssl(
-        "req", "-x509", *key, "-days", "30", "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem", *CA_KEY_USAGE
-    )
-    for name, names, extension, extra in (
-        ("good", "DNS:localhost,IP:127.0.0.1,IP:::1", AUTHORITY_KEY_ID, ["-days", "30"]),
-        ("other", "DNS:elsewhere.example", AUTHORITY_KEY_ID, ["-days", "30"]),
-        ("expired", "DNS:localhost,IP:127.0.0.1", AUTHORITY_KEY_ID, ["-days", "-1"]),
-        ("brief", "DNS:localhost", "authorityKeyIdentifier=none", ["-days", "30"]),
-    ):
-        (folder / f"{name}.ext").write_text(f"subjectAltName={names}\n{extension}\n")
-        openssl("req", *key, "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.csr")
-        openssl(
-            "x509", "-req", "-in", f"{name}.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial",
-            "-extfile", f"{name}.ext", "-out", f"{name}.pem", *extra,
-        )  # fmt: skip
-    openssl("req", "-x509", *key, "-days", "30", "-subj", "/CN=stranger", "-keyout", "stranger.key", "-out", "stranger.pem")
-    openssl("pkey", "-in", "good.key", "-aes256", "-passout", f"pass:{KEY_PASSWORD}", "-out", "locked.key")
+    ca = issue("test authority").write(folder / "ca")
+    good = issue("good", ca, ["localhost", "127.0.0.1", "::1"]).write(folder / "good")
+    issue("other", ca, ["elsewhere.example"]).write(folder / "other")
+    issue("expired", ca, ["localhost", "127.0.0.1"], days=-1).write(folder / "expired")
+    issue("brief", ca, ["localhost"], authority_key_id=False).write(folder / "brief")
+    issue("stranger").write(folder / "stranger")
+    (folder / "locked.key").write_bytes(good.key_pem(KEY_PASSWORD))
     return folder
 
 

@@ -18,6 +18,7 @@ from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
 from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
+from tests.support.certificates import issue
 from tests.support.history import trust
 from tests.support.servers.redis import RedisServer, free_port, retry_until
 from tests.support.servers.redis_cluster import (
@@ -81,35 +82,28 @@ def run_all_operations(history: RedisHistory) -> None:
 @pytest.fixture
 def certificates(tmp_path: Path) -> Path:
     """Create a CA and a server certificate for 127.0.0.1, and return their folder."""
-    steps = (
-        "req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -days 2 -subj /CN=authority "
-        "-addext keyUsage=critical,keyCertSign,cRLSign",  # Python 3.13 requires this extension
-        "req -newkey rsa:2048 -nodes -keyout server.key -out server.csr -subj /CN=server",
-        "x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out server.crt -days 2 -extfile names",
-    )
-    (tmp_path / "names").write_text("subjectAltName=IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n")
-    for step in steps:
-        subprocess.run(["openssl", *step.split()], cwd=tmp_path, check=True, capture_output=True)
+    ca = issue("authority").write(tmp_path / "ca")
+    issue("server", ca, ["127.0.0.1"]).write(tmp_path / "server")
     return tmp_path
 
 
 @pytest.fixture
 def tls_server(start_redis: Start, certificates: Path) -> RedisServer:
     port = free_port()
-    names = {"cert-file": "server.crt", "key-file": "server.key", "ca-cert-file": "ca.crt"}
+    names = {"cert-file": "server.pem", "key-file": "server.key", "ca-cert-file": "ca.pem"}
     options = [part for name, file in names.items() for part in (f"--tls-{name}", str(certificates / file))]
     return start_redis("--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *options, port=port)
 
 
 def test_tls_verifies_server_unless_verification_is_disabled(tls_server: RedisServer, certificates: Path) -> None:
     url = f"rediss://127.0.0.1:{tls_server.port}/0"
-    with open_history(f"{url}?ssl_ca_certs={certificates / 'ca.crt'}") as history:
+    with open_history(f"{url}?ssl_ca_certs={certificates / 'ca.pem'}") as history:
         assert history.claim(TRIGGER, "1").claimed
     with open_history(url) as unknown, pytest.raises(HistoryUnavailableError, match="CERTIFICATE_VERIFY_FAILED"):
         unknown.claim(TRIGGER, "1")
     another_name = url.replace("127.0.0.1", "localhost")
     with (
-        open_history(f"{another_name}?ssl_ca_certs={certificates / 'ca.crt'}") as history,
+        open_history(f"{another_name}?ssl_ca_certs={certificates / 'ca.pem'}") as history,
         pytest.raises(HistoryUnavailableError, match=r"Hostname mismatch|localhost"),
     ):
         history.claim(TRIGGER, "1")

@@ -2,7 +2,6 @@
 
 import logging
 import socket
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
@@ -21,6 +20,7 @@ from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.mysql import url as urls
 from jmsclient.history.sql.mysql.driver import MysqlDriver
 from jmsclient.testing import ScriptedBackend
+from tests.support.certificates import issue
 from tests.support.recorded import named
 from tests.support.servers.mariadb import MariadbServer, execute, mariadb_program, new_database
 from tests.support.waiting import TIMEOUT, wait_until
@@ -146,8 +146,8 @@ def test_running_worker_notices_a_loss_behind_table_maintenance(url):
 def certificate(tmp_path_factory):
     """Return the path of a self-signed certificate for 127.0.0.1. The file also holds its key."""
     path = tmp_path_factory.mktemp("tls") / "server.pem"
-    request = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=server -addext subjectAltName=IP:127.0.0.1"
-    subprocess.run(["openssl", *request.split(), "-keyout", path, "-out", path], check=True, capture_output=True)
+    server = issue("server", hosts=["127.0.0.1"])
+    path.write_bytes(server.key_pem() + server.certificate_pem())
     return path
 
 
