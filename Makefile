@@ -1,16 +1,17 @@
 # Developers and CI run the same targets. `make setup` needs Python 3.11 or later and network access, but no compiler.
 
-SHELL := bash
-.SHELLFLAGS := -eu -o pipefail -c
+.SHELLFLAGS := -eu -c
 .DELETE_ON_ERROR:
 
 # The system's Python 3.11, if it can make a virtual environment. It is optimised, unlike pyenv's default build.
 SYSTEM_PYTHON = $(shell /usr/bin/python3.11 -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null)
 # The first working interpreter of version 3.11 or later. Override it with `make setup PYTHON=/path/to/python`.
-PYTHON ?= $(shell for python in $(SYSTEM_PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
+PYTHON ?= $(shell for python in $(SYSTEM_PYTHON) python3.11 python3 python3.12 python3.13 python3.14 python3.15; do \
 	if $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$python; break; fi; done)
 VENV := .venv
 BIN := $(VENV)/bin
+# The versions to install: `tested` or `newest`. By default, the newest are a fallback for the tested ones.
+VERSIONS :=
 
 # Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
 # the `dev` extra. A higher level satisfies the lower ones. `make acceptance` needs only its own extra and a history's driver, which `dev` includes.
@@ -35,22 +36,28 @@ ARGS ?=
 
 # Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,1)
+# The number of test processes fits the machine, unless this variable or `ARGS="-n 4"` sets it.
+PROCESSES = $(or $(PYTEST_XDIST_AUTO_NUM_WORKERS),$$($(BIN)/python -m tests.support.capacity))
+# Systems other than Linux run the portable tests, unless ARGS names tests.
+PORTABLE = $(if $(filter Linux,$(shell uname -s))$(filter tests tests/% examples/%,$(ARGS)),,@tests/portable.txt)
 
-.PHONY: help setup demo acceptance test check lint docs pages bench chaos soak simulate jar support-jar format clean
+.PHONY: help setup lock demo acceptance test check lint docs pages bench chaos soak simulate jar support-jar format clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
 setup: $(STAMP)  ## create .venv with all development tools
 
-$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.installed-histories $(VENV)/.installed-library: pyproject.toml
-	@test -n "$(PYTHON)" || { echo "make: no Python 3.11 or later found; install one, or give PYTHON=/path/to/python" >&2; exit 1; }
-	@test -x $(BIN)/pip || { echo "making $(VENV) with $(PYTHON), once"; $(PYTHON) -m venv $(VENV); } || \
-		{ echo "make: $(PYTHON) cannot make a virtual environment; on Debian: apt-get install python3-venv" >&2; exit 1; }
-	$(BIN)/pip install --disable-pip-version-check --only-binary ':all:' -e '.$(EXTRAS)'
+$(VENV)/.installed $(VENV)/.installed-test $(VENV)/.installed-jvm $(VENV)/.installed-histories $(VENV)/.installed-library: pyproject.toml .ci/constraints.txt
+	@sh .ci/install.sh "$(PYTHON)" '$(VENV)' '$(EXTRAS)' '$(VERSIONS)'
 	@# pip does not compile an editable project. Without this, every process of the first test run would compile it and the tests.
 	@$(if $(filter [dev] [test],$(EXTRAS)),PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only >/dev/null || true)
 	@touch $@
+
+lock: $(DEMO_STAMP)  ## pin the newest versions of all dependencies in .ci/constraints.txt
+	$(BIN)/pip install --quiet --disable-pip-version-check --upgrade uv
+	$(BIN)/uv pip compile pyproject.toml .ci/constraints.in --extra dev --extra acceptance --universal --python-version 3.11 \
+		--upgrade --only-binary :all: --quiet --no-annotate --custom-compile-command 'make lock' --output-file .ci/constraints.txt
 
 demo: $(if $(value HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departures once each while the worker is killed three times
 	@# Not echoed: a broker's URL may have a password.
@@ -68,14 +75,13 @@ acceptance: export ACCEPTANCE_SPECIAL := $(value SPECIAL)
 acceptance: $(JVM_STAMP) $(if $(value HISTORY),$(HISTORIES_STAMP))  ## test workers on your own server: URL=... QUEUES=A,B,C [TOPIC=T] [HISTORY=URL]
 	@$(BIN)/python -m tests.acceptance
 
-# The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. Some tests wait for timers
-# or other processes, so two test processes run per core, and one more.
+# The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set.
 test: export PYTHONDONTWRITEBYTECODE :=
-test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN) + 1)))
 # The quick tests keep their many small databases in memory, if /dev/shm has 2 GB free and allows programs.
 test: export TMPDIR ?= $(if $(QUICK),$(shell findmnt -bno AVAIL,TARGET,OPTIONS /dev/shm 2>/dev/null | awk '$$1 > 2e9 && !/noexec/ {print $$2; exit}'))
 test: $(if $(QUICK),$(QUICK_STAMP),$(STAMP))  ## run the quick tests (no servers); JMSCLIENT_REQUIRE_REAL=1 runs all tests
-	$(BIN)/pytest --numprocesses=auto $(if $(QUICK),-m 'not real and not slow') $(ARGS)
+	@$(if $(PORTABLE),echo 'running only the portable tests (tests/portable.txt) because the others need Linux')
+	$(BIN)/pytest --numprocesses=$(PROCESSES) $(if $(QUICK),-m 'not real and not slow') $(PORTABLE) $(ARGS)
 
 check: lint test  ## run lint and the quick tests; do this before each commit
 
