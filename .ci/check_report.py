@@ -16,6 +16,8 @@ from xml.etree import ElementTree
 
 MAX_UNSTEADY = 3
 """The number of tests, over all steps, that may fail once and then pass. More of them suggest a race rather than a busy machine."""
+ALLOWED_SKIP = ("python-3.15", "fakeredis needs lupa to run Lua, and no wheel was installed for this Python")
+"""The only step that may skip tests, and the only reason."""
 
 
 def read_cases(report: Path) -> list[ElementTree.Element]:
@@ -40,7 +42,7 @@ def find_problems(folder: Path) -> Iterator[str]:
         if (again := report.with_suffix(".again")).exists():
             cases += read_cases(again)
         for case in cases:
-            if (skipped := case.find("skipped")) is not None:
+            if (skipped := case.find("skipped")) is not None and (report.stem, skipped.get("message")) != ALLOWED_SKIP:
                 yield f"{report.stem}: skipped {name_of(case)}: {skipped.get('message')}"
 
 

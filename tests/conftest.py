@@ -25,7 +25,7 @@ from jmsclient_embedded import registry
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
 from tests.support.brokers.launching import die_with_parent
 from tests.support.embedded.shutdown import close_broker
-from tests.support.environment import free_port, unavailable
+from tests.support.environment import bypass_proxies_for_local_servers, free_port, unavailable
 from tests.support.hang_watchdog import (  # noqa: F401  hooks
     pytest_configure,
     pytest_runtest_teardown,
@@ -48,6 +48,8 @@ if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_I
 # Workers in tests must not connect to a broker or history that is configured in the developer's environment.
 for variable in (*VARIABLES.values(), CONFIG_VARIABLE):
     os.environ.pop(variable, None)
+
+bypass_proxies_for_local_servers()
 
 # Hypothesis deadlines are meaningless on a shared machine.
 settings.register_profile("unhurried", max_examples=tries(100), deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -5,6 +5,7 @@ import pytest
 from tests.acceptance.catalogue import all_scenes
 from tests.acceptance.providers import EXCEPTIONS, PROVIDERS, running
 from tests.acceptance.runner import FAILED, Runner
+from tests.support.environment import LACKS_LUA, needs_lua
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -25,4 +26,6 @@ def test_scene_passes_or_is_a_listed_exception(provider, runner, scene):
     outcome, detail, log, _ = runner.run(scene)
     print(log)
     assert outcome != FAILED, detail
+    if LACKS_LUA and "lupa" in detail:
+        pytest.skip(needs_lua.kwargs["reason"])
     assert not detail or provider in EXCEPTIONS.get(detail, ()), f"{outcome}, and not in EXCEPTIONS: {detail}"

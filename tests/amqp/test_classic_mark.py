@@ -8,9 +8,10 @@ import pytest
 
 from jmsclient import Delivery, Worker, connect
 from jmsclient.history.redis.store import RedisHistory
+from tests.support.environment import needs_lua
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.rule("TR-53")]
+pytestmark = [pytest.mark.real, pytest.mark.rule("TR-53"), needs_lua]
 
 
 class Shop:

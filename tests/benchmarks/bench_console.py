@@ -27,7 +27,8 @@ HANDLER_SECONDS = 50e-6
 VIEWER = f"""
 import sys, time, urllib.request
 while True:
-    for line in urllib.request.urlopen(urllib.request.Request(sys.argv[1], headers={{"Authorization": "Bearer {TOKEN}"}})):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({{}}))
+    for line in opener.open(urllib.request.Request(sys.argv[1], headers={{"Authorization": "Bearer {TOKEN}"}})):
         if line.startswith(b"data"):
             print(flush=True)
     time.sleep(1)

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.environment import needs_lua
+
 check = runpy.run_path(str(Path(__file__).parents[2] / ".ci/check_report.py"))["main"]
 
 
@@ -40,3 +42,13 @@ def test_crashed_test_process_fails_ci(tmp_path, capsys):
         subprocess.run([sys.executable, "-m", "pytest", "-n1", "-pno:django"], cwd=tmp_path, stdout=log, timeout=100, check=False)
     assert check(tmp_path) == 1
     assert "a test process crashed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("step", "reason", "code"),
+    [("python-3.15", needs_lua.kwargs["reason"], 0), ("quick", needs_lua.kwargs["reason"], 1), ("python-3.15", "no server", 1)],
+)
+def test_only_the_newest_python_may_skip_and_only_for_lua(tmp_path, step, reason, code):
+    (tmp_path / f"{step}.log").write_text("1 worker [1 item]")
+    (tmp_path / f"{step}.xml").write_text(junit(1, f'<skipped message="{reason}"/>'))
+    assert check(tmp_path) == code

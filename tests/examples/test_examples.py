@@ -11,6 +11,7 @@ import pytest
 
 from jmsclient.transport.registry import parse_url
 from tests.support.brokers.launching import compiled
+from tests.support.environment import needs_lua
 from tests.support.example_projects import EXAMPLES, assert_tests_pass
 from tests.support.history import (
     postgresql,  # noqa: F401
@@ -23,7 +24,13 @@ pytestmark = pytest.mark.timeout(300)  # the first test may have to download the
 @pytest.mark.slow
 def test_examples_without_a_server_pass() -> None:
     migrations = ["replace_java_consumer", "from_celery", "from_stomp", "from_proton"]
-    assert_tests_pass(["shop", "orders", "request_reply", "bridge", "java_producer", *migrations])
+    assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", *migrations])
+
+
+@pytest.mark.slow
+@needs_lua
+def test_shop_example_passes() -> None:
+    assert_tests_pass(["shop"])
 
 
 @pytest.mark.real

@@ -16,7 +16,7 @@ from jmsclient.history import open_history
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore
 from tests.support.docs import ROOT, block_of, blocks
-from tests.support.environment import free_port
+from tests.support.environment import free_port, needs_lua
 from tests.support.history import postgresql  # noqa: F401
 from tests.support.readme_shell import ReadmeShell
 from tests.support.servers.redis import RedisServer
@@ -61,6 +61,7 @@ def stop(worker):
     assert worker.wait_for_exit() == 0, worker.text()
 
 
+@needs_lua
 def test_demo_and_acceptance_run_in_a_fresh_clone(tmp_path):
     assert [block.text for block in blocks(ROOT / "examples/departures/README.md")] == ["make demo\n"]
     with closing(ReadmeShell(tmp_path, "README.md", {})) as shell:
@@ -129,6 +130,7 @@ def test_flask(follow):
 
 
 @pytest.mark.full
+@needs_lua
 def test_shop(follow, broker, tmp_path, request):
     def serve(*expected):
         (worker := shell.start("jmsclient run")).wait_for("Read ahead is", 2)

@@ -11,7 +11,7 @@ from jmsclient.history import Decide, HistoryTransaction
 from jmsclient.message import MessageKind
 from jmsclient.message.envelope import decode
 from jmsclient.trigger.state import history_client
-from tests.support.history import COMPACT, REAL, create_history
+from tests.support.history import COMPACT, FAKEREDIS, REAL, create_history
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-47")
@@ -77,7 +77,7 @@ def logged(events, name, level):
     return [event for event in events if event.name == name and event.level == level]
 
 
-@pytest.mark.parametrize("orders", ["sqlite", "sql", "fakeredis", *REAL, *COMPACT], indirect=True)
+@pytest.mark.parametrize("orders", ["sqlite", "sql", FAKEREDIS, *REAL, *COMPACT], indirect=True)
 @pytest.mark.parametrize("on_error", ["dead_letter", "acknowledge"])
 def test_correction_is_parked_and_a_copy_is_a_duplicate(orders, events, on_error):
     orders.run(FAULTY, FAULTY, CORRECTED, on_error=on_error)
@@ -151,7 +151,7 @@ def test_correction_of_a_timed_out_message_is_parked(orders, in_doubt):
     assert ("id_reused", CORRECTED) in orders.parked()
 
 
-@pytest.mark.parametrize("orders", ["sqlite", "fakeredis", *REAL, *COMPACT], indirect=True)
+@pytest.mark.parametrize("orders", ["sqlite", FAKEREDIS, *REAL, *COMPACT], indirect=True)
 def test_correction_of_an_unreadable_message_is_parked(orders, monkeypatch):
     real = history_client.readable_body_hash
     monkeypatch.setattr(
@@ -218,7 +218,7 @@ def test_requeued_dead_letter_runs_with_an_edited_body(orders):
     assert (orders.runs_of_key(), orders.parked()) == ([FAULTY, CORRECTED], [])
 
 
-@pytest.mark.parametrize("orders", ["sqlite", "sql", "fakeredis", *REAL, *COMPACT], indirect=True)
+@pytest.mark.parametrize("orders", ["sqlite", "sql", FAKEREDIS, *REAL, *COMPACT], indirect=True)
 @pytest.mark.parametrize(("second", "on_error"), [(CORRECTED, "dead_letter"), (CORRECTED, "acknowledge"), (FAULTY, "dead_letter")])
 def test_only_a_correction_that_was_parked_during_the_run_outlasts_its_failure(orders, second, on_error):
     orders.hang = threading.Event()
@@ -235,7 +235,7 @@ def test_only_a_correction_that_was_parked_during_the_run_outlasts_its_failure(o
         assert (orders.runs_of_key(), orders.parked()) == ([FAULTY, CORRECTED], [])
 
 
-@pytest.mark.parametrize("orders", ["sqlite", "sql", "fakeredis"], indirect=True)
+@pytest.mark.parametrize("orders", ["sqlite", "sql", FAKEREDIS], indirect=True)
 def test_message_that_was_parked_during_the_run_is_a_duplicate_of_its_success(orders):
     worker, release = Worker(orders.url, history=orders.history), threading.Event()
 

@@ -38,6 +38,7 @@ from jmsclient.history import (
 from jmsclient.history.entries import Command, StoredEntry, apply
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.store import SqlHistory
+from tests.support.environment import needs_lua
 from tests.support.history import COMPACT, REAL, create_history, trust
 from tests.support.random_cases import tries
 
@@ -180,7 +181,8 @@ def entry_shape(entry: Entry) -> Entry:
 
 
 @pytest.fixture(
-    scope="module", params=["memory", "sqlite", "sql", pytest.param("fakeredis", marks=pytest.mark.slow), *REAL, *COMPACT]
+    scope="module",
+    params=["memory", "sqlite", "sql", pytest.param("fakeredis", marks=[pytest.mark.slow, needs_lua]), *REAL, *COMPACT],
 )
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentHistory]:
     """Yield one store for all examples. Each example uses its own trigger name, which is faster than opening a new store."""

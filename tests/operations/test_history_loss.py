@@ -11,6 +11,7 @@ from jmsclient import Worker, console
 from jmsclient.exporters.scraping import render_metrics
 from jmsclient.history.redis import RedisHistory
 from jmsclient.testing import TestBroker
+from tests.support.environment import needs_lua
 from tests.support.waiting import wait_until
 
 TOKEN = "t" * 32
@@ -19,6 +20,7 @@ TOKEN = "t" * 32
 @pytest.mark.slow
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize(("enabled", "ending"), [(True, "trust"), (False, "trust"), (True, "history_ttl")])
+@needs_lua
 def test_loss_is_reported_until_it_ends(monkeypatch, enabled, ending):
     monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
     monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)

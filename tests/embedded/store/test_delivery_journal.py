@@ -174,6 +174,7 @@ def test_rotation_on_full_disk_keeps_old_journal(tmp_path: Path, file: Path, mon
 
 
 @pytest.mark.rule("IF-40")
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_forked_child_cannot_write_to_parent_journal(tmp_path: Path) -> None:
     first = journal(tmp_path)
     first.start()

@@ -519,6 +519,7 @@ def test_release_does_not_write_to_store(connect: Connect, monkeypatch: pytest.M
 
 
 @pytest.mark.rule("IF-40")
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_fork_disables_store_in_child_but_not_parent(connect: Connect, url: str, file: Path) -> None:
     client = connect()
     client.send("a")

@@ -13,6 +13,7 @@ from jmsclient.history import Claim, open_history
 from jmsclient.history.entries import CommandBatch
 from jmsclient.history.forget import forget
 from jmsclient.history.redis import RedisHistory
+from tests.support.environment import needs_lua
 from tests.support.recorded import named
 from tests.support.servers.redis_cluster import cluster, cluster_url  # noqa: F401
 from tests.support.waiting import wait_until
@@ -64,7 +65,12 @@ class Site:
                 execute("DEL", key)
 
 
-@pytest.fixture(params=["fakeredis", *(pytest.param(kind, marks=pytest.mark.real) for kind in ("full", "compact", "cluster"))])
+@pytest.fixture(
+    params=[
+        pytest.param("fakeredis", marks=needs_lua),
+        *(pytest.param(kind, marks=pytest.mark.real) for kind in ("full", "compact", "cluster")),
+    ]
+)
 def site(request, start_redis):
     with ExitStack() as stack:
         if request.param == "fakeredis":
@@ -188,6 +194,7 @@ def test_age_of_a_loss_counts_from_the_loss(site):
     assert 3599 < history.seconds_since_loss(TRIGGER) < 7200
 
 
+@needs_lua
 def test_poll_of_an_unresponsive_server_waits_for_one_timeout(monkeypatch):
     def time_out(connection, command, check_health=True):
         attempts.append(command)

@@ -19,12 +19,13 @@ from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
+from tests.support.environment import needs_lua
 from tests.support.waiting import wait_until
 
 TRIGGER = "queue:///orders"
 
 
-@pytest.fixture(params=["fakeredis", pytest.param("redis", marks=pytest.mark.real)])
+@pytest.fixture(params=[pytest.param("fakeredis", marks=needs_lua), pytest.param("redis", marks=pytest.mark.real)])
 def history(request: pytest.FixtureRequest) -> Iterator[RedisHistory]:
     namespace = uuid4().hex
     if request.param == "fakeredis":

@@ -6,6 +6,7 @@ import pytest
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim
 from jmsclient.history.redis import RedisHistory, servers
+from tests.support.environment import needs_lua
 from tests.support.history import trust
 from tests.support.recorded import named
 
@@ -28,6 +29,7 @@ def info(monkeypatch):
 
 
 @pytest.mark.rule("TR-52")
+@needs_lua
 def test_evicted_keys_are_reported(info, events):
     with RedisHistory(new_server()) as history:
         history.check()
@@ -38,6 +40,7 @@ def test_evicted_keys_are_reported(info, events):
 
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize(("run_id", "is_claimed"), [("first", True), ("second", False)])
+@needs_lua
 def test_unknown_redelivery_is_claimed_unless_the_server_has_restarted(info, run_id, is_claimed):
     client = new_server()
     with RedisHistory(client) as history:
@@ -71,6 +74,7 @@ class ChangingMaster(servers.Servers):
             master.close()
 
 
+@needs_lua
 def test_claim_is_repeated_on_the_new_master():
     with RedisHistory(ChangingMaster(failovers=1)) as history:
         assert [history.claim("orders", "1").claimed for _ in range(2)] == [True, False]

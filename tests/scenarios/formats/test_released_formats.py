@@ -21,6 +21,7 @@ from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient_amqp.products.measurements import read_measurements
 from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
+from tests.support.environment import needs_lua
 
 
 @pytest.mark.parametrize("version", [1, 2, 3, 4])
@@ -71,6 +72,7 @@ def test_released_sql_history_tables_are_readable(unpack):
         check_history(history)
 
 
+@needs_lua
 def test_released_redis_history_is_readable(unpack):
     unpack("redis")
     client = fakeredis.FakeRedis()

@@ -11,6 +11,7 @@ from jmsclient.history import Abandon, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.testing import ScriptedBackend
+from tests.support.environment import needs_lua
 from tests.support.waiting import wait_until
 
 
@@ -78,6 +79,7 @@ def test_resend_in_another_namespace_is_a_duplicate():
 
 
 @pytest.mark.parametrize("delivery_count", [1, 2], ids=["resend", "redelivery"])
+@needs_lua
 def test_completed_entry_with_namespaces_makes_a_duplicate_even_in_a_cautious_history(delivery_count):
     history = RedisHistory(fakeredis.FakeRedis())
     for key in (QUALIFIED, "1"):
