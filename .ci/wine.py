@@ -54,7 +54,7 @@ def install() -> None:
     wanted = ["colorama", "tzdata"]
     for line in project["dependencies"] + project["optional-dependencies"]["test"]:
         marker = Requirement(line).marker
-        if marker is None or marker.evaluate({"sys_platform": "win32"}):
+        if marker is None or marker.evaluate({"sys_platform": "win32", "python_version": VERSION}):
             wanted.append(line.partition(";")[0])
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--no-compile", "--no-warn-conflicts"]
     pip += ["--platform=win_amd64", f"--python-version={VERSION}", "--only-binary=:all:", f"--target={HOME}/Lib/site-packages"]

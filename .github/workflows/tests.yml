@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.14"]
+        python: ["3.11", "3.15"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
@@ -23,7 +23,11 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
           cache: pip
-      - run: python -m pip install -e ".[test]"
+      - run: python -m pip install --only-binary ":all:" -c .ci/constraints.txt -e ".[test]"
+      # Without a wheel of lupa, the tests that need Lua are skipped.
+      - if: matrix.python == '3.15'
+        run: python -m pip install --only-binary ":all:" lupa
+        continue-on-error: true
       - if: runner.os == 'Linux'
         run: python -m pytest -n auto -m "not real and not slow"
       # The other tests rely on fork, /proc or POSIX signals to inject faults.
