@@ -25,7 +25,7 @@ from jmsclient_embedded import registry
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
 from tests.support.brokers.launching import die_with_parent
 from tests.support.embedded.shutdown import close_broker
-from tests.support.environment import bypass_proxies_for_local_servers, free_port, unavailable
+from tests.support.environment import bypass_proxies_for_local_servers, free_port, needs_lua, unavailable
 from tests.support.hang_watchdog import (  # noqa: F401  hooks
     pytest_configure,
     pytest_runtest_teardown,
@@ -73,6 +73,12 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Give all tests that lack Lua one location, so that the summary has one line for them."""
+    if isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(needs_lua.kwargs["reason"]):
+        report.longrepr = (str(Path(__file__).parent), None, report.longrepr[2])
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -119,6 +119,7 @@ def test_child_forked_by_a_handler_dies_on_sigterm(jmsclient: CommandLine, when:
         """
 import hashlib
 import multiprocessing
+import warnings
 import os
 import time
 from jmsclient import Worker
@@ -134,6 +135,7 @@ def wait() -> None:
 
 @worker.trigger("orders")
 def book(body: str) -> None:
+    warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # about a fork beside threads
     child = multiprocessing.get_context("fork").Process(target=wait, daemon=True)
     child.start()
     if body != "at once":

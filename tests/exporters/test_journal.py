@@ -256,6 +256,7 @@ def test_events_of_forked_child_are_not_written(journal: Journal, path: Path) ->
         "from jmsclient.exporters.journal import Journal\n"
         "journal = Journal(sys.argv[1])\n"
         "journal.start()\n"
+        "import warnings; warnings.filterwarnings('ignore', 'This process', DeprecationWarning)\n"  # about a fork beside threads
         "child = os.fork()\n"
         "emit('trigger', 'child' if child == 0 else 'parent', '')\n"
         "os._exit(0) if child == 0 else os.waitpid(child, 0)\n"
