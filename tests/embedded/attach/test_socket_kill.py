@@ -205,6 +205,7 @@ def test_processes_started_together_share_the_store(store: Path) -> None:
 # -- forks -----------------------------------------------------------------------------------------------------------------
 
 FORK = """
+import warnings; warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # about a fork beside threads
 child = os.fork()
 if child == 0:
     time.sleep(60)
@@ -233,6 +234,7 @@ def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, stor
 def test_forked_child_of_holder_leaves_socket_intact(store: Path) -> None:
     program = """
 send('a')
+import warnings; warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # about a fork beside threads
 child = os.fork()
 if child == 0:
     raise SystemExit(0)  # with all that happens at exit
@@ -255,6 +257,7 @@ def test_attached_connection_is_unusable_in_forked_child(holder: Client, store: 
     program = """
 receiver.request(4)
 sink.full.wait(60)
+import warnings; warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # about a fork beside threads
 child = os.fork()
 if child == 0:
     code = 1
