@@ -1,5 +1,6 @@
 """Tests which messages a suspended trigger keeps on a broker that counts returns, and for how long."""
 
+import sqlite3
 import threading
 from contextlib import ExitStack
 from dataclasses import replace
@@ -7,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import Delivery, Message, Status, TransientError, TriggerOptions, Worker
-from jmsclient.history import State, open_history
+from jmsclient.history import HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
@@ -172,6 +173,28 @@ def test_two_sick_workers_hand_over_to_the_third(backend, suspended, durable, cl
     healthy = Shop(backend, durable, failing=())
     with healthy.worker:
         wait_until(lambda: sorted(healthy.charged) == ORDERS)
+
+
+def test_keys_without_a_failed_message_are_handed_over_too(backend, suspended, durable, clock):
+    backend.deliver(Q, [Message(order, properties={"key": order}) for order in ORDERS])
+    suspended(durable, concurrency=2, order_by="key")
+    assert backend.unsettled(Q)
+    clock.advance(600)
+    wait_until(lambda: sorted(waiting(backend)) == ORDERS)
+
+
+def test_split_transaction_batch_is_released_before_the_buffer(backend, tmp_path):
+    ids = backend.deliver(Q, ORDERS)
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        worker = Worker(backend.url, history=history)
+
+        @worker.trigger(Q, batch=3, prefetch=10, on_retry_failure="suspend")
+        def charge(orders: list[str], transaction: HistoryTransaction):
+            raise TransientError("503")
+
+        with worker:
+            wait_until(lambda: returns(backend) == len(ORDERS))
+    assert [settlement.message_id for settlement in backend.settlements] == ids
 
 
 @pytest.mark.parametrize("history", [None, "memory:"])
