@@ -137,3 +137,25 @@ def test_liveness_fails_only_while_timed_out_jobs_hold_a_whole_pool(backend, ser
         wait_until(lambda: later_problem(trigger) is None)
     for pool in filter(None, pools):
         pool.shutdown()
+
+
+@pytest.mark.rule("OP-1")
+@pytest.mark.parametrize("holder", ["resolver", "thread job"])
+def test_two_minutes_begin_when_the_last_place_is_held(backend, server, monkeypatch, holder):
+    monkeypatch.setattr("jmsclient.worker.loops.EXECUTOR_THREADS", 2)
+    worker = Worker(backend.url, history=None)
+
+    @worker.trigger(Q, concurrency=2, timeout=0.2, resolver=server.ask, options=TriggerOptions(resolver_timeout=0.2))
+    async def ask(order: str):
+        await asyncio.to_thread(server.ask)
+
+    with worker:
+        trigger = worker.triggers[Q]
+        for hung in (1, 2):
+            sent_at = monotonic()
+            backend.deliver(Q, "1", 2 if holder == "resolver" else 1)
+            wait_until(lambda hung=hung: len(server.calls) == hung and not trigger.active_messages)
+        early_problem, late_problem = trigger.stuck_handlers(sent_at + OVERDUE_TIMEOUT + 0.1), later_problem(trigger)
+        server.recovered.set()
+    assert early_problem is None
+    assert late_problem is not None

@@ -9,6 +9,7 @@ import pytest
 
 from jmsclient import Delivery, Message, Status, TransientError, TriggerOptions, Worker
 from jmsclient.history import HistoryTransaction, SqlHistory, State, open_history
+from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
@@ -294,3 +295,53 @@ def test_message_of_a_lost_connection_is_not_kept(backend, moment):
         send(backend, "1")
         wait_until(lambda: trigger.resume() or counts[-1][0] == "1")
     assert [text for text, _ in counts] == ["0", "0", "1"]
+
+
+def test_first_delivery_is_returned_without_a_history_if_the_broker_hides_returns(backend, suspended, monkeypatch):
+    monkeypatch.setattr("jmsclient.testing.scripted.links.ScriptedReceiver.hides_returns", True)
+    send(backend, "0")
+    suspended(None)
+    assert waiting(backend) == ["0"]
+
+
+def test_timed_return_leaves_no_timer_due(backend, suspended, durable, clock):
+    send(backend, "0", count=2)
+    shop = suspended(durable)
+    clock.advance(600)
+    wait_until(lambda: waiting(backend))
+    shop.run_loop()
+    assert shop.trigger.pipeline._parts.failure_returns.deadlines() == []  # a past deadline would make the loop spin
+
+
+def test_next_outage_returns_a_first_delivery_again(backend, suspended, durable):
+    send(backend, "0", count=2)
+    shop = suspended(durable)
+    shop.recover(1)
+    shop.failing.add("1")
+    send(backend, "1")
+    shop.wait_until_suspended()
+    assert waiting(backend) == ["1"]
+
+
+@pytest.mark.rule("RA-16")
+def test_deliver_current_does_not_discard_a_kept_message(backend, monkeypatch):
+    delivered = Intake.delivered
+
+    def keep_unacknowledged(intake, batch):
+        for arrival in batch:
+            arrival.persistent = True
+        delivered(intake, batch)
+
+    monkeypatch.setattr(Intake, "delivered", keep_unacknowledged)
+    worker = Worker(backend.url, history=None)
+    source = f"{Q}?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT"
+
+    @worker.trigger(source, name="shop", on_retry_failure="suspend")
+    def charge(order: str):
+        raise TransientError("503")
+
+    backend.deliver(Q, "0", persistent=False)
+    with worker:
+        trigger = worker.triggers["shop"]
+        wait_until(lambda: trigger.state == "suspended" and not trigger.active_messages)
+    assert waiting(backend) == ["0"]

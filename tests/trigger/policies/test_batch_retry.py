@@ -72,3 +72,20 @@ def test_batch_with_mixed_attempts_stays_in_order(backend, policy, times, second
     with worker:
         wait_until(lambda: worker.triggers[Q].resume() or len(calls) >= 2)
     assert calls == [ROWS, second_call]
+
+
+def test_jitter_does_not_shorten_a_requested_delay(backend, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.policy_runner.random", lambda: 1.0)
+    worker, times = Worker(backend.url, history=None), []
+
+    @worker.trigger(Q, batch=2, batch_wait=30, retry=Retry(1, first=0.001))
+    def store(rows: list[str], deliveries: list[Delivery]):
+        times.append(time.monotonic())
+        if len(times) == 1:
+            deliveries[0].fail(TransientError("503"))
+            deliveries[1].fail(TransientError("429", retry_after=0.3))
+
+    with worker:
+        send(backend, "ab")
+        wait_until(lambda: len(times) >= 2)
+    assert times[1] - times[0] > 0.28
