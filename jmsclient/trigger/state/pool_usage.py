@@ -16,7 +16,8 @@ class PoolUsage:
         self.jobs: set[Future[Any]] = set()
         self.timed_out_at: dict[Future[Any], float] = {}
         """For each job that has outlived its handler or resolver call, the monotonic time of that call's timeout."""
-        self.probe: Future[Any] | None = None
+        self._probe: Future[Any] | None = None
+        self._probed_at = 0.0
 
     def add(self, job: Future[Any]) -> None:
         self.jobs.add(job)
@@ -26,10 +27,14 @@ class PoolUsage:
         self.timed_out_at[job] = now
         job.add_done_callback(lambda _: self.timed_out_at.pop(job, None))
 
+    def set_probe(self, probe: Future[Any], now: float) -> None:
+        self._probed_at = now
+        self._probe = probe
+
     @property
     def is_full(self) -> bool:
         """Whether no thread has been free since the probe was submitted."""
-        return (probe := self.probe) is not None and not probe.done()
+        return (probe := self._probe) is not None and not probe.done()
 
     def held_since(self) -> float | None:
         """Return the time since which timed-out jobs have held every thread, or None if they do not."""
@@ -37,4 +42,4 @@ class PoolUsage:
         timed_out_at = self.timed_out_at.copy()
         if not (self.is_full and running and all(job in timed_out_at for job in running)):
             return None
-        return max(timed_out_at[job] for job in running)
+        return max(self._probed_at, *(timed_out_at[job] for job in running))

@@ -2,13 +2,14 @@
 
 import asyncio
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
 from jmsclient import Middleware, Status, TriggerOptions, Worker
 from jmsclient.clock import monotonic
+from jmsclient.trigger.state.pool_usage import PoolUsage
 from jmsclient.trigger.state.stuck_calls import OVERDUE_TIMEOUT
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -159,3 +160,12 @@ def test_two_minutes_begin_when_the_last_place_is_held(backend, server, monkeypa
         server.recovered.set()
     assert early_problem is None
     assert late_problem is not None
+
+
+def test_old_hung_job_does_not_backdate_a_busy_moment():
+    pool, job = PoolUsage(), Future()
+    job.set_running_or_notify_cancel()
+    pool.add(job)
+    pool.mark_timed_out(job, 10)
+    pool.set_probe(Future(), 900)
+    assert pool.held_since() == 900

@@ -13,6 +13,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
+from jmsclient.trigger.pipeline.suspension import Suspension
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-57")
@@ -345,3 +346,13 @@ def test_deliver_current_does_not_discard_a_kept_message(backend, monkeypatch):
         trigger = worker.triggers["shop"]
         wait_until(lambda: trigger.state == "suspended" and not trigger.active_messages)
     assert waiting(backend) == ["0"]
+
+
+@pytest.mark.rule("TR-58")
+def test_message_is_kept_even_if_the_resume_overtakes_its_history_write(backend, durable, monkeypatch):
+    shop, suspend = Shop(backend, durable, max_deliveries=6), Suspension.suspend_all_lanes
+    monkeypatch.setattr(Suspension, "suspend_all_lanes", lambda self, reason: (suspend(self, reason), shop.trigger.resume()))
+    with shop.worker:
+        send(backend, "0")
+        wait_until(lambda: shop.trigger.counters["dead_lettered"])
+    assert (len(shop.tried), returns(backend)) == (6, 1)
