@@ -23,7 +23,8 @@ chroot "$system" chown -R user: /home/user
 # The wheels are downloaded outside the system, which lacks this machine's settings for pip. pip evaluates markers for the
 # interpreter that runs it, so that must have the system's version.
 python=$(.venv/bin/python -B -c 'from tests.support.brokers.launching import conda_prefix; print(conda_prefix("python", "3.13"))')
-.venv/bin/pip --python "$python/bin/python" download --quiet --only-binary :all: --dest "$system/srv/wheels" \
+"$python/bin/python" -m venv "$system/srv/downloader"
+"$system/srv/downloader/bin/pip" download --quiet --only-binary :all: --dest "$system/srv/wheels" \
     --constraint .ci/constraints.txt --requirement .ci/constraints.in '.[test]'
 
 # The mounts end with their namespace, before the system is deleted.
