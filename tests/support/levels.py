@@ -32,6 +32,8 @@ ON_EVERY_VARIANT = (
     "acceptance/test_scenes.py::*[core-read_ahead_loses_*",
     "acceptance/test_scenes.py::*-serial_trigger_stops_under_deliver_current_with_a_mixed_buffer]",
     "acceptance/test_scenes.py::*[cluster-full_queue_only_slows_a_worker*",
+    "acceptance/test_scenes.py::*[rabbitmq4-suspended_trigger_outlasts_*",
+    "acceptance/test_scenes.py::*[rabbitmq4-restart_during_a_retry_*",
     "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
     "history/test_history_contract.py::*[redis-compact*",
     *(  # the scenes that depend on the cluster's routing, its size limits, its expiry address or its Redis history
