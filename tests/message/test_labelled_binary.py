@@ -7,6 +7,7 @@ import pytest
 from jmsclient import MessageFormatError
 from jmsclient.message.envelope import decode, encode
 from jmsclient.message.typed_bodies import convert_content, converter
+from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.trigger.state.work_item import readable_body_hash
 from jmsclient_amqp.primitives import NULL, binary, described, symbol
 from tests.support.amqp.sections import content, properties
@@ -53,3 +54,7 @@ def test_body_check_hashes_the_bytes_as_in_a_stored_copy():
     received = labelled(PROTOBUF, "text/plain")
     assert readable_body_hash(received) == readable_body_hash(decode(encode(received)))
     assert readable_body_hash(received) != readable_body_hash(labelled(PROTOBUF * 2, "text/plain"))
+
+
+def test_stored_copy_says_why_it_is_not_text():
+    assert "the text of this message is not" in decode(encode(labelled(PROTOBUF, "text/plain"))).properties()[UNREADABLE]

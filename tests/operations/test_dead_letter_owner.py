@@ -9,6 +9,7 @@ from jmsclient import Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.destination import Queue
 from jmsclient.history import open_history
+from jmsclient.message.copies import ORIGINAL_ID
 from jmsclient.message.dead_letter import KEY, ORIGINAL_DESTINATION, SERVICE, SUBSCRIPTION
 from jmsclient.operations.console.actions import settle_dead_letters
 from jmsclient.operations.console.dead_letter_index import identify
@@ -176,3 +177,16 @@ def test_unconfirmed_drop_refuses_a_key_of_several_services(services, key, other
     code, _, error = services.run(f"dead-letters drop 17 --yes {options}")
     assert len(services.letters()) == left
     assert (code, "--service or --from" in error) == ((2, True) if left == 2 else (0, False))
+
+
+@pytest.mark.parametrize(
+    ("other", "arguments"),
+    [("billing", "ID:first --yes"), (None, "17 --yes"), ("billing", "17")],
+    ids=["message id", "no service but the same origin", "confirmed"],
+)
+def test_drop_deletes_all_matches_if_they_are_clearly_meant(services, monkeypatch, other, arguments):
+    monkeypatch.setattr("click.confirm", lambda *_, **__: True)
+    shared = {ORIGINAL_DESTINATION: "queue:///orders", ORIGINAL_ID: "ID:first", KEY: "17"}
+    for service in ("shop", other):
+        services.connection.send("DLQ", "tea", properties=shared | {SERVICE: service})
+    assert (services.run(f"dead-letters drop {arguments}")[0], services.letters()) == (0, [])

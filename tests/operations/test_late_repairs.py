@@ -158,3 +158,21 @@ def test_delay_leaves_a_topics_letter_and_requeues_the_rest(service):
     code, errors = service.command("dead-letters retry --all --delay 3600")
     assert (code, "cannot delay it" in errors) == (1, True)
     assert ([letter.text for letter in service.letters()], service.history.decided(TOPIC)) == ([TOPIC], [])
+
+
+def test_letter_of_a_replaced_subscription_stays_after_a_rename(service):
+    service.fail(subscription="shop")
+    for name in (TOPIC, "booking"):
+        with service.worker(TOPIC, subscription="shop-2", name=name):
+            pass
+    assert "as after a rename" in service.retry("command")
+
+
+def test_console_parks_in_the_history_in_which_the_trigger_subscribes(service):
+    service.fail(subscription="shop")
+    keys = [identify("DLQ", letter)[0] for letter in service.letters()]
+    with open_history("sqlite:former.db", namespace="shop") as former:
+        former.complete(TOPIC, "another", token="a")
+        with closing(Deployment("shop", lambda: connect(URL), {"former": former, "history": service.history})) as deployment:
+            list(settle_dead_letters(deployment, "DLQ", keys, retry_by="ada"))
+            assert (len(former.decided(TOPIC)), len(service.history.decided(TOPIC))) == (0, 1)

@@ -19,7 +19,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.entries import Claim
-from jmsclient.message.dead_letter import FAILED_RUN
+from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
@@ -414,6 +414,7 @@ def test_dead_letter_of_another_run_is_parked_if_its_set_has_finished(backend, h
         backend.deliver(A, part("a", "a1"))
         backend.deliver(B, part("b", "b1"))
         wait_until(lambda: worker.triggers[J].counters["completed"] == 3)
-        backend.deliver(A, Message("a", properties={"uuid": "a2", "activation": "x", ORIGINAL_DESTINATION: A, FAILED_RUN: "other"}))
+        record = {ORIGINAL_DESTINATION: A, FAILED_AT: 1, FAILED_RUN: "other"}
+        backend.deliver(A, Message("a", properties={"uuid": "a2", "activation": "x", **record}))
         wait_until(lambda: len(backend.settlements) == 3)
     assert [(message.id, message.reason) for message in history.in_doubt(J)] == [("a2", "join_taken")]
