@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = {
     "pip": """case "$* $PIP_CONSTRAINT" in *lupa*) kind=lupa ;; *constraints.txt*) kind=tested ;; *) kind=newest ;; esac
         echo $kind >>attempts
+        echo "$*" >>arguments
         case $MISSING in *$kind*) echo "ERROR: no $kind"; exit 1; esac""",
     "python": '[ "$2" = tests.support.capacity ] && echo 7',
     "pytest": 'echo pytest "$@"',
@@ -99,3 +100,20 @@ def test_constraints_pin_every_requirement_and_name_no_registry():
     groups = [settings["build-system"]["requires"], settings["project"]["dependencies"], *extras]
     required = {canonicalize_name(Requirement(line).name) for lines in groups for line in lines}
     assert required - pinned == {"jmsclient"}, "run `make lock`"
+
+
+def test_every_attempt_installs_only_wheels(clone):
+    make_test(clone, MISSING="tested")
+    assert ["--only-binary :all:" in line for line in (clone / "arguments").read_text().splitlines()] == [True] * 3
+
+
+@pytest.mark.parametrize("target", ["setup", ".venv/.installed-jvm"])
+def test_setup_and_acceptance_also_try_lupa(clone, target):
+    make_test(clone, target)
+    assert attempts(clone) == ["tested", "lupa"] * 2
+
+
+def test_changed_constraints_are_installed(clone):
+    make_test(clone)
+    make_test(clone, "--what-if=.ci/constraints.txt")
+    assert attempts(clone).count("tested") == 2
