@@ -9,11 +9,14 @@ from jmsclient import Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.destination import Queue
 from jmsclient.history import open_history
+from jmsclient.message.copies import ORIGINAL_ID
+from jmsclient.message.dead_letter import KEY, ORIGINAL_DESTINATION, SERVICE
 from jmsclient.operations.console.actions import settle_dead_letters
 from jmsclient.operations.console.dead_letter_index import identify
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import read_heartbeats
 from jmsclient.operations.dead_letters import peek_messages
+from jmsclient.operations.trigger_evidence import TriggerEvidence
 from jmsclient.worker.subscription_records import TRIGGERS
 from tests.support.waiting import wait_until
 
@@ -176,3 +179,45 @@ def test_console_parks_in_the_history_in_which_the_trigger_subscribes(service):
         with closing(Deployment("shop", lambda: connect(URL), {"former": former, "history": service.history})) as deployment:
             list(settle_dead_letters(deployment, "DLQ", keys, retry_by="ada"))
             assert (len(former.decided(TOPIC)), len(service.history.decided(TOPIC))) == (0, 1)
+
+
+@each_tool
+def test_running_trigger_needs_neither_a_subscription_nor_an_entry(service, tool):
+    service.fail()
+    service.expire()
+    with service.worker(TOPIC):
+        wait_until(lambda: list(read_heartbeats(service.history.notices)))
+        assert service.retry(tool) == ""
+        wait_until(lambda: service.runs == ["tea"])
+
+
+def test_console_keeps_the_letter_if_the_trigger_and_its_subscription_are_renamed(service):
+    service.fail(subscription="shop")
+    service.expire()
+    with service.worker(TOPIC, subscription="shop-2", name="booking"):
+        wait_until(lambda: list(read_heartbeats(service.history.notices)))
+        assert "as after a rename" in service.retry("console")
+
+
+def test_record_from_before_the_worker_had_a_name_proves_nothing(service):
+    service.fail(subscription="shop")
+    with open_history(HISTORY) as unnamed:
+        unnamed.notices.post(TRIGGERS, "shop", TOPIC, 60)
+        assert "has entries only in shop" in TriggerEvidence(unnamed).objection(service.letters()[0])
+
+
+def test_key_does_not_select_another_services_letter_by_its_senders_id(service):
+    for text, properties in {"billing": {ORIGINAL_ID: "ID:AMQP_ULONG:17", KEY: "900"}, "shop": {KEY: "17"}}.items():
+        service.connection.send("DLQ", text, properties={SERVICE: text, ORIGINAL_DESTINATION: "queue:///orders", **properties})
+    assert service.command("dead-letters retry 17 --limit 1")[0] == 0
+    assert service.command("dead-letters drop 17 --yes")[0] == 2
+    assert [letter.text for letter in service.letters()] == ["billing"]
+    assert service.command("dead-letters drop 17 --yes --service billing")[0] == 0
+
+
+def test_senders_id_from_several_queues_drops_nothing(service):
+    for queue in "ab":
+        service.connection.send(
+            "DLQ", queue, properties={ORIGINAL_ID: "ID:AMQP_ULONG:17", ORIGINAL_DESTINATION: f"queue:///{queue}"}
+        )
+    assert (service.command("dead-letters drop 17 --yes")[0], len(service.letters())) == (2, 2)
