@@ -4,11 +4,11 @@ import gzip
 
 import pytest
 
-from jmsclient import MessageFormatError
+from jmsclient import Message, MessageFormatError
 from jmsclient.message.envelope import decode, encode
 from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.unreadable import UNREADABLE
-from jmsclient.trigger.state.work_item import readable_body_hash
+from jmsclient.trigger.state.work_item import readable_body_hash, required_body_hash
 from jmsclient_amqp.primitives import NULL, binary, described, symbol
 from tests.support.amqp.sections import content, properties
 
@@ -52,8 +52,8 @@ def test_bad_compression_is_refused(monkeypatch, body, encoding, problem):
 
 def test_body_check_hashes_the_bytes_as_in_a_stored_copy():
     received = labelled(PROTOBUF, "text/plain")
-    assert readable_body_hash(received) == readable_body_hash(decode(encode(received)))
-    assert readable_body_hash(received) != readable_body_hash(labelled(PROTOBUF * 2, "text/plain"))
+    assert required_body_hash(Message.received(received, 1)) == readable_body_hash(decode(encode(received)))
+    assert readable_body_hash(received) is None  # as in the entries of earlier releases
 
 
 def test_stored_copy_says_why_it_is_not_text():

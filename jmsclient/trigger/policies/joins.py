@@ -8,9 +8,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from jmsclient.errors import MessageFormatError
 from jmsclient.history.entries import Reply, State
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.decision import InDoubtReason
+from jmsclient.trigger.declaration.binding import takes_bytes
 from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
 from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
@@ -51,6 +53,7 @@ class JoinPolicy:
         """
         try:
             activation = self._declaration.context.isolate(join.activation_of)(item.message)
+            self._check_body(item)
             envelope = encode(item.arrival.content)
             if item.parked is None:
                 envelope = with_source(envelope, self._declaration.destination, join)
@@ -76,6 +79,14 @@ class JoinPolicy:
         if len(members(reply.entry)) + 1 >= command.needed:
             self._on_set_complete()
         return MarkCompleted("joined")
+
+    def _check_body(self, item: WorkItem) -> None:
+        """Raise MessageFormatError for invalid text that the handler cannot take as bytes, because it would fill a slot in vain."""
+        try:
+            item.arrival.content.body()
+        except MessageFormatError:
+            if not takes_bytes(self._declaration.function):
+                raise
 
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:
         """Return the address of the destination that the message came from. An AND join set holds one message per address.

@@ -15,10 +15,11 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
 from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, State, open_history
 from jmsclient.history.entries import Claim
+from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
@@ -418,3 +419,25 @@ def test_dead_letter_of_another_run_is_parked_if_its_set_has_finished(backend, h
         backend.deliver(A, Message("a", properties={"uuid": "a2", "activation": "x", **record}))
         wait_until(lambda: len(backend.settlements) == 3)
     assert [(message.id, message.reason) for message in history.in_doubt(J)] == [("a2", "join_taken")]
+
+
+class InvalidText(PlainContent):
+    def body(self):
+        raise MessageFormatError("not UTF-8")
+
+    def undecoded_body(self):
+        return b"caf\xe9"
+
+
+@pytest.mark.parametrize(("hint", "first"), [(str, "tea"), (bytes, b"caf\xe9")], ids=["str", "bytes"])
+def test_invalid_text_fills_a_slot_only_for_a_bytes_handler(backend, history, hint, first):
+    worker, ran = Worker(backend.url, history=history), []
+
+    def book(body):
+        ran.append(body)
+
+    book.__annotations__ = {"body": hint}
+    worker.join([A, B], "xor", "activation", name=J, on_error="acknowledge")(book)
+    with worker:
+        backend.deliver(A, [InvalidText(kind=MessageKind.TEXT, body="", properties={"activation": "x"}), part("tea", "a2")])
+        assert wait_until(lambda: ran) == [first]
