@@ -19,8 +19,8 @@ def jms_ids(sender_id: str) -> list[str]:
     ids = [STRING_ID_PREFIX + sender_id, f"ID:AMQP_BINARY:{sender_id.encode(errors='replace').hex().upper()}"]
     if sender_id.isdecimal():
         ids.append(f"ID:AMQP_ULONG:{sender_id}")
-    if _UUID.fullmatch(lower):
-        ids += [f"ID:AMQP_UUID:{lower}", f"ID:{UUID(lower, version=1)}"]  # Artemis's Java client overwrites the version
+    if _UUID.fullmatch(uuid := lower.removeprefix("urn:uuid:")):  # RabbitMQ converts such a URN to a UUID
+        ids += [f"ID:AMQP_UUID:{uuid}", f"ID:{UUID(uuid, version=1)}"]  # Artemis's Java client overwrites the version
     if _HEX_BYTES.fullmatch(lower):
         ids.append(f"ID:AMQP_BINARY:{sender_id.upper()}")
         if len(lower) == _IBM_MQ_ID_DIGITS:

@@ -22,6 +22,7 @@ each_type = pytest.mark.parametrize(
         (UUID.upper(), f"ID:AMQP_UUID:{UUID}"),
         (UUID, f"ID:{UUID.replace('-4', '-1')}"),
         ("17", "ID:AMQP_ULONG:17"),
+        ("urn:uuid:6f1c2a9e-3b4d-4c5e-8f70-123456789abc", "ID:AMQP_UUID:6f1c2a9e-3b4d-4c5e-8f70-123456789abc"),
         ("ff00", "ID:AMQP_BINARY:FF00"),
         ("xy", "ID:AMQP_BINARY:7879"),
         ("4D" * 24, "ID:" + "4d" * 24),
