@@ -170,13 +170,14 @@ def test_rollback_of_a_batch_repeats_no_handler_and_raises_each_count_once(manag
     def book(orders: list[str], deliveries: list[Delivery]):
         for order, delivery in zip(orders, deliveries, strict=True):
             runs.append((order, delivery.message.delivery_count))
-            if order == "2" and delivery.message.delivery_count < 4:
+            if order == "2" and delivery.attempt < 4:
                 delivery.fail(TransientError("later"))
 
     texts = fill(5)
     with worker:
         trigger = worker.triggers["book"]
-        wait_until(lambda: trigger.resume() or ("2", 4) in runs)
+        wait_until(lambda: trigger.resume() or len(runs) >= 8)
+    assert [count for order, count in runs if order == "2"] == [1, 2, 2, 2]  # it is kept after its first return
     assert Counter(order for order, _ in runs) == {**dict.fromkeys(texts, 1), "2": 4}
     assert (trigger.counters["duplicate"], manager.depth("ORDERS")) == (4, 0)
 
