@@ -84,8 +84,8 @@ class Shop:
 
 
 @pytest.fixture
-def suspended(backend, with_manual_clock):
-    """Return a function that starts a `Shop`, and waits for its first suspension."""
+def suspended(backend, with_manual_clock, durable):
+    """Return a function that starts a `Shop`, and waits for its first suspension. The workers stop before `durable` closes."""
     with ExitStack() as stack:
 
         def suspended(history, **settings):
