@@ -31,7 +31,7 @@ class TriggerEvidence:
         record = record_of(message)
         if record.trigger is None:
             return "it does not name its trigger"
-        if self._is_running(record.trigger):
+        if self.is_running(record.trigger):
             return None
         if self._has_left_default_namespace(record.trigger):
             return f"its trigger {record.trigger!r} has entries only in {self._namespaces_of(record.trigger)}; give --namespace"
@@ -49,7 +49,7 @@ class TriggerEvidence:
     def strict_objection(self, message: Message) -> str | None:
         """Return `objection`, or that the running workers lack the trigger. This suits a caller that cannot warn of that."""
         trigger = record_of(message).trigger or ""
-        is_orphaned = self._processes and not self._is_running(trigger) and not self._has_own_entry(message)
+        is_orphaned = self._processes and not self.is_running(trigger) and not self._has_own_entry(message)
         orphaned = f"no running worker has its trigger {display_name(trigger)!r}, as after a rename; retry while one has"
         return self.objection(message) or (orphaned if is_orphaned else None)
 
@@ -59,7 +59,8 @@ class TriggerEvidence:
         age = min((notice.age for notice in self._current if notice.text == trigger), default=math.inf)
         return age, not self._has_own_entry(message)
 
-    def _is_running(self, trigger: str) -> bool:
+    def is_running(self, trigger: str) -> bool:
+        """Return whether a live worker reports that it runs the trigger."""
         return any(process.runs(trigger) for process in self._processes)
 
     def _has_left_default_namespace(self, trigger: str) -> bool:
