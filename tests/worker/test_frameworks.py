@@ -80,8 +80,8 @@ def test_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
 
 
 def test_settled_reports_a_lifespan_that_was_never_entered(jms: Jms, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsclient.testing.fixture.jms.MAX_SKIPPED_TIME", 0.0)
-    monkeypatch.setattr("jmsclient.testing.fixture.jms.IDLE_TIMEOUT", 0.0)
+    monkeypatch.setattr("jmsclient.testing.fixture.waiting.MAX_SKIPPED_TIME", 0.0)
+    monkeypatch.setattr("jmsclient.testing.fixture.waiting.IDLE_TIMEOUT", 0.0)
     worker = Worker()
     worker.trigger("orders")(lambda: None)
     jms.isolate(worker)
