@@ -96,14 +96,6 @@ def await_contained(awaitable: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]
             exit_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))
 
 
-def fork() -> int:
-    """Fork this process. Raises OSError on Windows."""
-    if sys.platform == "win32":
-        raise OSError("Windows cannot fork; use subprocess")
-    else:
-        return os.fork()
-
-
 def after_fork(in_child: Callable[[], object]) -> None:
     """Call `in_child` in every child forked from now on."""
     if sys.platform != "win32":

@@ -15,13 +15,11 @@ if sys.platform == "win32":
     STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK)
     HANGUP_SIGNALS: tuple[signal.Signals, ...] = ()
     ALARM_SIGNALS: tuple[signal.Signals, ...] = ()
-    KILL_SIGNAL = signal.SIGTERM
     STOPPED_EXIT_CODES = (0xC000013A,)  # STATUS_CONTROL_C_EXIT
 else:
     STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
     HANGUP_SIGNALS = (signal.SIGHUP,)
     ALARM_SIGNALS = (signal.SIGALRM,)
-    KILL_SIGNAL = signal.SIGKILL
     STOPPED_EXIT_CODES = (-signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP)
 
 _DELETED = object()

@@ -158,7 +158,7 @@ def test_crash_everywhere_detects_duplicate_send_by_relay(jms):
     def check(result):
         assert len(result.messages("invoices")) <= 1
 
-    with pytest.raises(AssertionError, match=r"(?s)a crash after a send to invoices.*kill -9 at this step also fails"):
+    with pytest.raises(AssertionError, match="a crash after a send to invoices"):
         jms.crash_everywhere(worker, [("orders", "1")], check=check)
 
 
