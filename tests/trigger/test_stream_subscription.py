@@ -5,11 +5,13 @@ import json
 import pytest
 
 from jmsclient import Worker
-from jmsclient.errors import ConfigurationError
+from jmsclient.errors import ConfigurationError, ConnectionLostError
 from jmsclient.history import open_history
-from jmsclient.history.positions import SOURCE
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.positions import SOURCE, PositionLease
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.trigger import stream_subscription
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 
@@ -82,3 +84,73 @@ def test_stored_position_covers_each_message_before_it_starts(backend, with_manu
     assert [offset for offset, each in enumerate(positions) if offset not in each["started"] + each["reserved"]] == []
     assert any(each["reserved"] for each in positions)
     assert stored_position()["reserved"] == []
+
+
+class StreamWorker:
+    """A worker with one stream subscription, and a rival for that subscription's lease."""
+
+    def __init__(self, backend, clock, with_manual_clock):
+        self._backend = backend
+        self._clock = clock
+        history = MemoryHistory(clock=clock)
+        self.entry = lambda: history.lookup("billing", "queue:///events", source=SOURCE)
+        self.rival = PositionLease(history, "billing", "queue:///events", owner="rival", seconds=86400)
+        self.ran = []
+        self.worker = with_manual_clock(Worker(f"failover:({backend.url})", history=history))
+
+        @self.worker.trigger("events?offset=first", subscription="billing")
+        def book(body: str) -> None:
+            self.ran.append(body)
+
+    def lose_broker(self):
+        self._backend.refuse_connect(ConnectionLostError("unreachable"))
+        self._backend.lose_link()
+
+    def advance_until(self, condition):
+        wait_until(lambda: condition() or self._clock.advance(1))
+
+    def advance(self, seconds):
+        end = self._clock.monotonic() + seconds
+        self.advance_until(lambda: self._clock.monotonic() >= end)
+
+
+@pytest.fixture
+def stream(backend, clock, with_manual_clock, monkeypatch):
+    monkeypatch.setattr("jmsclient.testing.scripted.session.ScriptedReceiver", StreamReceiver)
+    return StreamWorker(backend, clock, with_manual_clock)
+
+
+def test_worker_without_its_broker_lets_the_lease_expire_and_continues_later(stream, backend):
+    with stream.worker:
+        stream.lose_broker()
+        stream.advance(90)
+        assert not stream.entry().lease_alive
+        backend.deliver("events", ["0", "1"])
+        backend.refuse_connect(None)
+        stream.advance_until(lambda: len(stream.ran) >= 2)
+    assert stream.ran == ["0", "1"]
+
+
+def test_reconnected_worker_requests_nothing_after_another_has_taken_over(stream, backend, events):
+    with stream.worker:
+        wait_until(lambda: backend.demand("events"))
+        stream.lose_broker()
+        stream.advance(90)
+        assert stream.rival.acquire() is not None
+        requests = backend.requests
+        backend.deliver("events", ["0"])
+        backend.refuse_connect(None)
+        stream.advance_until(lambda: named(events, "stream_standby"))
+    assert (stream.ran, backend.requests) == ([], requests)
+
+
+def test_standby_without_its_broker_leaves_a_free_lease_to_others(stream, backend, events):
+    stream.rival.acquire()
+    with stream.worker:
+        stream.lose_broker()
+        stream.advance(10)
+        stream.rival.release("")
+        stream.advance(20)
+        assert named(events, "stream_active") == []
+        backend.refuse_connect(None)
+        stream.advance_until(lambda: named(events, "stream_active"))
