@@ -1,18 +1,21 @@
-"""Delay queues, retry loops and oversized dead letters on RabbitMQ 4.2 (TR-45, TR-58)."""
+"""Delay queues, retry loops and oversized dead letters on RabbitMQ 4.2 and 4.3 (TR-45, TR-58)."""
 
 import secrets
 from contextlib import closing
 
 import pytest
 
-from jmsclient import Delivery, Worker
+from jmsclient import Delivery, Queue, TransientError, Worker
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import envelope
+from jmsclient.transport.contract import RELEASE
 from jmsclient.worker.worker import current_run
 from tests.support.amqp.dead_letters import count, failing_worker
-from tests.support.amqp.rabbitmq import channel_to, depth, publish, reconnect, texts
+from tests.support.amqp.rabbitmq import broker_version, channel_to, depth, publish, reconnect, texts
+from tests.support.amqp.rabbitmq_peer import delivery_marks
+from tests.support.amqp.transport import wait_for
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
@@ -89,6 +92,42 @@ def test_delayed_message_is_in_doubt_after_reconnect_during_handler(url, channel
     with worker:
         assert take(channel, f"{name}.failed", "first")["JMS_jmsclient_reason"] == "in_doubt: redelivered"
     assert runs == ["first"]
+
+
+@kinds
+@pytest.mark.parametrize("delayed", [False, True])
+def test_imitation_marks_deliveries_as_the_broker_does(url, channel, connect, kind, delayed):
+    name = declare_loop(channel, kind)
+    publish(channel, "", f"{name}.wait" if delayed else name, "first")
+    receiver, sink = connect(url).receive(destination=Queue(name))
+    for delivery in (1, 2):
+        receiver.request(1)
+        arrival = wait_for(sink, delivery)[-1]
+        is_first, annotations = delivery_marks(broker_version(url), kind, delayed=delayed, released=delivery == 2)
+        assert arrival.content.is_first_acquirer == is_first
+        assert {key for key in arrival.content.annotations() if key.endswith(("-count", "-deaths"))} == set(annotations)
+        assert kind == "classic" or arrival.delivery_count == 1
+        receiver.settle([arrival], RELEASE)
+
+
+def test_suspended_worker_leaves_delayed_messages_to_a_healthy_one(url, channel, tmp_path):
+    name, orders, runs = declare_loop(channel, "quorum"), [str(number) for number in range(20)], []
+    sick, healthy = (Worker(url, history=f"sqlite:{tmp_path}/history.db") for _ in range(2))
+
+    @sick.trigger(name, name="book", concurrency=4, on_retry_failure="suspend")
+    def fail(order: str) -> None:
+        raise TransientError("no database")
+
+    @healthy.trigger(name, name="book")
+    def book(order: str) -> None:
+        runs.append(order)
+
+    publish(channel, "", f"{name}.wait", *orders)
+    with sick:
+        wait_until(lambda: sick.triggers["book"].state == "suspended")
+        with healthy:
+            wait_until(lambda: len(runs) >= len(orders))
+    assert sorted(runs) == sorted(orders)
 
 
 class Unavailable(MemoryHistory):

@@ -1,15 +1,18 @@
-"""Tests that a forwarded message has the bytes that its sender sent, without the annotations that the broker added."""
+"""Tests a move's result, and that a forwarded message has its sender's bytes, without the annotations that the broker added."""
 
 from __future__ import annotations
 
 import pytest
 
+from jmsclient import connect
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.administration.forwarder import encode_forwarded
 from jmsclient_amqp.codec.encoding import encode
 from jmsclient_amqp.codec.sections import ANNOTATIONS, HEADER, scan
 from jmsclient_amqp.primitives import described, encode_list, encode_map, symbol, text, uint
 from jmsclient_amqp.products.addresses import AddressFormat
+from tests.support.amqp.peer import FLOW, flow, record_credit
+from tests.support.amqp.rabbitmq_peer import RabbitMQPeer
 
 SENT = encode(
     PlainContent(
@@ -50,3 +53,22 @@ def test_forwarding_adds_default_header_if_missing() -> None:
     bare = SENT[PROPERTIES_OFFSET:]
     assert encode_forwarded(bare).endswith(bare)
     assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, encode_list([b"\x42"]))
+
+
+@pytest.mark.parametrize("version", ["4.2.5", "4.3.6"])
+@pytest.mark.parametrize("room", [0, 1, 2])
+def test_move_to_a_full_queue_reports_the_moved_and_the_refused_messages(monkeypatch, version, room):
+    monkeypatch.setattr("jmsclient_amqp.administration.forwarder.PAGE_SIZE", 2)
+
+    def fill_credit(conversation, frame):
+        link = record_credit(conversation, frame)
+        while link is not None and link is broker.consumer and link.credit > 0:
+            broker.deliver()
+        flow(conversation, frame)
+
+    with RabbitMQPeer(version, depth=4, room=room) as broker, connect(broker.url) as connection:
+        broker.on[FLOW] = fill_credit
+        result = connection.administration.move("orders", "full")
+    assert len(result.done) == room
+    assert len([message_id for message_id, _ in result.refused if message_id]) == 2 - room % 2  # the rest of the page
+    assert all(reason.startswith("stayed") for _, reason in result.refused)

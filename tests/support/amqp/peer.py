@@ -161,6 +161,7 @@ class Peer:
         self.mechanisms = mechanisms
         self.idle_timeout = idle_timeout
         self.product = "scripted-peer"
+        self.version = "1.0"
         self.offers: tuple[str, ...] = ()
         self.credit = 100
         self.max_frame = 65536
@@ -269,7 +270,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
     peer, channel = conversation.peer, frame.channel
     match frame.code:
         case 0x10:
-            properties = encode_map([symbol("product"), text(peer.product), symbol("version"), text("1.0")])
+            properties = encode_map([symbol("product"), text(peer.product), symbol("version"), text(peer.version)])
             idle = NULL if peer.idle_timeout is None else uint(peer.idle_timeout)
             offers = symbols(peer.offers) if peer.offers else NULL
             limits = (uint(peer.max_frame), ushort(peer.channel_max), idle)

@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 
+from jmsclient import connect
 from tests.support.amqp.faults import cut
 from tests.support.waiting import wait_until
 
@@ -14,6 +15,11 @@ def channel_to(url):
         channel = connection.channel()
         channel.confirm_delivery()
         yield channel
+
+
+def broker_version(url):
+    with connect(url) as connection:
+        return connection._core.transport.peer.version
 
 
 def publish(channel, exchange, key, *bodies):
