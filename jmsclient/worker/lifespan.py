@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import AbstractAsyncContextManager, suppress
 
 from jmsclient.concurrency.contexts import ApplicationContext
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT, ApplicationLoop, run_on_new_loop
 from jmsclient.errors import CloseTimeout, IllegalStateError
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.worker.connector import StoppedEarly
+from jmsclient.worker.loops import default_executor
 
 BLOCKED_LOOP_TIMEOUT = 5.0
 POLL_INTERVAL = 0.05
@@ -23,15 +25,22 @@ class AsyncLifespan:
 
     The task runs on the application's loop `host`, or on a new loop. Entering returns that loop, and the context variables that the
     lifespan has left. Async handlers must run there too, because connection pools are bound to the loop that created them.
+    A new loop gets a thread pool for those of the worker's `declarations` that will run on it.
     """
 
     def __init__(
-        self, name: str, context: AbstractAsyncContextManager[object], host: ApplicationLoop | None, stopping: Callable[[], bool]
+        self,
+        name: str,
+        context: AbstractAsyncContextManager[object],
+        host: ApplicationLoop | None,
+        stopping: Callable[[], bool],
+        declarations: Sequence[Declaration],
     ) -> None:
         self._name = f"jmsclient-{name}-lifespan"
         self._context = context
         self._host = host
         self._stopping = stopping
+        self._sharing = [declaration for declaration in declarations if declaration.uses_loop and not declaration.options.own_loop]
         self._task: asyncio.Task[None] | None = None
         self._entered: Future[tuple[ApplicationLoop, ApplicationContext]] = Future()
         self._exit_requested = asyncio.Event()
@@ -76,6 +85,8 @@ class AsyncLifespan:
     async def _run(self) -> None:
         self._task = asyncio.current_task()
         try:
+            if self._host is None:  # before the lifespan, which may set a pool of its own
+                asyncio.get_running_loop().set_default_executor(default_executor(self._sharing))
             async with self._context:
                 self._entered.set_result((ApplicationLoop(), ApplicationContext()))
                 try:

@@ -3,11 +3,13 @@
 import asyncio
 import functools
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
+from uuid import uuid4
 
 import pytest
 
-from jmsclient import ConfigurationError, Message, Middleware, Session, Status, TriggerOptions, Worker, aio
+from jmsclient import ConfigurationError, Message, Middleware, Session, Status, TriggerOptions, Worker, aio, connect
 from jmsclient.trigger.execution.long_runs import thread_line
 from jmsclient.worker import loops
 from tests.support.fork_server import run_python
@@ -145,6 +147,63 @@ def test_each_trigger_adds_threads_for_to_thread(jms, monkeypatch):
     for queue in "ab":
         jms.send(queue, "x")
     assert jms.dead_letters == []
+
+
+@pytest.mark.parametrize("case", ["shared loop", "own loop", "async lifespan", "transacted", "join"])
+def test_every_concurrent_call_gets_a_thread_for_to_thread(case):
+    calls = 34  # asyncio's own pool has at most 32 threads
+    together, url = threading.Barrier(calls + 1, timeout=TIMEOUT), f"embedded:{uuid4().hex}"
+    worker = Worker(url, history="memory:", lifespan=AsyncExitStack if case == "async lifespan" else None)
+
+    async def wait():
+        await asyncio.to_thread(together.wait)
+
+    if case == "join":
+        worker.join(["a", "b"], "or", activation="order", concurrency=calls // 2)(wait)
+    else:
+        options = TriggerOptions(own_loop=case == "own loop")
+        worker.trigger("a", concurrency=calls, transacted=case == "transacted", options=options)(wait)
+    with connect(url) as connection, worker:
+        for number in range(calls):
+            connection.send("b" if case == "join" and number % 2 else "a", "x", properties={"order": str(number)})
+        wait_until(lambda: together.n_waiting == calls)
+        assert together.wait() == calls
+
+
+@pytest.mark.parametrize("owner", ["lifespan", "application"])
+def test_users_default_executor_is_kept(backend, owner):
+    threads = []
+
+    def set_pool():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2, "users"))
+
+    @asynccontextmanager
+    async def lifespan():
+        if owner == "lifespan":
+            set_pool()
+        yield
+
+    worker = Worker(backend.url, lifespan=lifespan)
+
+    @worker.trigger("a", concurrency=50)
+    async def book():
+        threads.append((await asyncio.to_thread(threading.current_thread)).name)
+
+    def run_one():
+        backend.deliver("queue:///a", "x")
+        wait_until(lambda: threads)
+
+    async def application():
+        set_pool()
+        async with worker:
+            await asyncio.to_thread(run_one)
+
+    if owner == "application":
+        asyncio.run(application())
+    else:
+        with worker:
+            run_one()
+    assert threads[0].startswith("users")
 
 
 def test_tasks_that_outlive_their_handler_are_cancelled_at_the_stop(jms):
