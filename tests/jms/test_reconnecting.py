@@ -467,8 +467,9 @@ def test_connection_loss_before_commit_rolls_back(
     producer.send("r1")
     outage.drop_and_restore()
     producer.send("r1 again, in what is lost already")
-    with pytest.raises(TransactionRolledBackError):
+    with pytest.raises(TransactionRolledBackError) as raised:
         transacted.commit()
+    assert isinstance(raised.value.__cause__, ConnectionLostError)
     assert backend.waiting("R") == []
     transacted.commit()  # the next transaction is empty
     assert backend.waiting("R") == []

@@ -11,6 +11,7 @@ from typing import Final
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import (
+    ConnectionLostError,
     JmsClientError,
     MessageTooLargeError,
     TransactionInDoubtError,
@@ -260,5 +261,7 @@ class AmqpTransaction:
                 future.fail(TransactionInDoubtError(f"the outcome of the commit is unknown: {error}"))
         unsent, self._unsent = self._unsent, {}
         for future, fail in unsent.items():
-            self._end_aborted(future, fail, TransactionRolledBackError(f"the commit was not sent: {error}"))
+            rollback = TransactionRolledBackError(f"the commit was not sent: {error}")
+            rollback.__cause__ = error if isinstance(error, ConnectionLostError) else None
+            self._end_aborted(future, fail, rollback)
         self._complete_begin(error)

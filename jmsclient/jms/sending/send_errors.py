@@ -29,6 +29,11 @@ def is_backpressure(error: BaseException) -> bool:
     return _caused_by(error, ResourceAllocationError, DestinationPausedError) and not _caused_by(error, MessageTooLargeError)
 
 
+def is_paused(error: BaseException) -> bool:
+    """Return whether the destination is paused."""
+    return isinstance(error.__cause__ if isinstance(error, SendError) else error, DestinationPausedError)
+
+
 def is_permanent(error: BaseException) -> bool:
     """Return whether the send will keep failing until the message, the program or the broker's configuration changes."""
     if not isinstance(error, JmsClientError):
@@ -44,6 +49,20 @@ def is_known_id(error: BaseException) -> bool:
 def is_unclassified(error: BaseException) -> bool:
     """Return whether the provider raised an error of unknown meaning, although its connection works."""
     return type(error.__cause__ if isinstance(error, SendError) else error) is JmsClientError
+
+
+def is_rollback_by_broker(error: BaseException | None) -> bool:
+    """Return whether the broker chose to roll a transaction back, and neither an outage nor an unclassified error forced that."""
+    if not isinstance(error, TransactionRolledBackError):
+        return False
+    cause = error.__cause__
+    return cause is None or not (is_outage(cause) or is_unclassified(cause) or _caused_by(cause, ConnectionLostError))
+
+
+def is_unexplained(error: BaseException) -> bool:
+    """Return whether a send failed as a whole without a known reason, so that any one of its messages may be at fault."""
+    is_rollback = is_rollback_by_broker(error.__cause__ if isinstance(error, SendError) else error)
+    return is_unclassified(error) or (is_rollback and not is_backpressure(error) and not is_permanent(error))
 
 
 def _caused_by(error: BaseException | None, *types: type[Exception]) -> bool:

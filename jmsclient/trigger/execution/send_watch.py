@@ -65,6 +65,12 @@ class SendWatch:
             raise
         self._end(address)
 
+    def expect_retry(self, address: str, delay: float) -> None:
+        """Remember a destination's failed attempt for longer, because the next one follows only after `delay` seconds."""
+        with self._lock:
+            if wait := self._waits.get(address):
+                wait.expires = max(wait.expires, self._clock.monotonic() + delay + STANDSTILL_TTL)
+
     def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
         wait.standstill.cause, wait.expires = (
             f"cannot send to {display_name(address)}: {error}",

@@ -7,7 +7,13 @@ import pytest
 
 from jmsclient.clock import SystemClock
 from jmsclient.destination import parse_destination
-from jmsclient.errors import MessageTooLargeError, ResourceAllocationError, SendError, TransactionRolledBackError
+from jmsclient.errors import (
+    ConnectionLostError,
+    MessageTooLargeError,
+    ResourceAllocationError,
+    SendError,
+    TransactionRolledBackError,
+)
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
@@ -16,6 +22,7 @@ from tests.support.fake_jms_sends import line
 OUT = parse_destination("out")
 KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate message detected - message will not be routed.)")
 LOST = TransactionRolledBackError("the connection was lost before the commit")
+LOST.__cause__ = ConnectionLostError()
 UNCONFIRMED = object()
 
 
