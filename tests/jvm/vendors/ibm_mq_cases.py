@@ -188,5 +188,7 @@ def test_reason_codes_are_named_and_classified(reason):
     exception = jpype.JClass(f"{'jakarta' if JAKARTA else 'javax'}.jms.JMSException")("failed")
     exception.setLinkedException(jpype.JClass("com.ibm.mq.MQException")(2, reason, "test"))
     error = IbmMqProfile().error(exception, "failed")
-    assert f"{reason} (MQRC_" in str(error)
+    assert f"{reason} (" in str(error)
+    assert f"MQRC_{REASONS[reason].name}" in str(error)
+    assert getattr(jpype.JClass("com.ibm.mq.constants.CMQC"), f"MQRC_{REASONS[reason].name}") == reason
     assert not (isinstance(error, ConfigurationError) and "retry" in str(error))

@@ -19,6 +19,7 @@ public class DoubleSession {
     private final IbmMqDouble.DoubleConnection connection;
     private final boolean isTransacted;
     private final Deque<Runnable> onCommit = new ArrayDeque<>(), onRollback = new ArrayDeque<>();  // guarded by this
+    private final List<Faults.Call> beforeCommit = new ArrayList<>(), afterCommit = new ArrayList<>();  // guarded by this
     private volatile boolean isClosed;
 
     DoubleSession(IbmMqDouble.DoubleConnection connection, int mode) throws JMSException {
@@ -58,7 +59,9 @@ public class DoubleSession {
     }
 
     public MessageProducer createProducer(Destination target) throws JMSException {
-        return Partial.of(MessageProducer.class, withHandle(new Producer(open(target))));
+        MQDestination opened = open(target);
+        Faults.check(new Faults.Call("createProducer", name(opened), new byte[0]));
+        return Partial.of(MessageProducer.class, withHandle(new Producer(opened)));
     }
 
     public MessageConsumer createConsumer(Destination source) throws JMSException { return createConsumer(source, null); }
@@ -88,7 +91,15 @@ public class DoubleSession {
             finish(onRollback);
             throw IbmMqDouble.failure(2003, "the transaction was backed out");
         }
+        try {
+            for (Faults.Call call : beforeCommit) Faults.check(call);
+        } catch (JMSException error) {
+            finish(onRollback);
+            throw error;
+        }
+        List<Faults.Call> committed = List.copyOf(afterCommit);
         finish(onCommit);
+        for (Faults.Call call : committed) Faults.check(call);
     }
 
     public synchronized void rollback() throws JMSException {
@@ -116,6 +127,8 @@ public class DoubleSession {
         actions.forEach(Runnable::run);
         onCommit.clear();
         onRollback.clear();
+        beforeCommit.clear();
+        afterCommit.clear();
     }
 
     private void check() throws JMSException {
@@ -149,11 +162,13 @@ public class DoubleSession {
 
     private class Producer {
         private final MQDestination target;
+        private final int alterations = Faults.alterations.get();
 
         Producer(MQDestination target) { this.target = target; }
 
         public void send(Message message, int mode, int priority, long timeToLive) throws JMSException {
             String name = name(target);
+            if (alterations != Faults.alterations.get()) throw IbmMqDouble.failure(2041, "cannot put to " + name);
             if (IbmMqDouble.missing.contains(name)) throw IbmMqDouble.failure(2052, "cannot put to " + name);
             if (IbmMqDouble.putDisabled.contains(name)) throw IbmMqDouble.failure(2051, "cannot put to " + name);
             long now = System.currentTimeMillis(), lifetime = target.getExpiry() < 0 ? timeToLive : target.getExpiry();
@@ -165,14 +180,18 @@ public class DoubleSession {
             message.setJMSExpiration(lifetime == 0 ? 0 : now + lifetime);
             IbmMqDouble.Stored stored = MqCodec.write(message, target);
             checkLength(stored);
+            Faults.check(new Faults.Call("send", name, stored.data()));
             Runnable put = () -> {
                 if (target instanceof Queue) IbmMqDouble.queue(name).add(stored);
                 else for (Consumer subscriber : subscribers) if (name(subscriber.source).equals(name)) subscriber.messages.add(stored);
             };
             synchronized (DoubleSession.this) {
                 check();
-                if (isTransacted) onCommit.add(put);
-                else put.run();
+                if (isTransacted) {
+                    onCommit.add(put);
+                    beforeCommit.add(new Faults.Call("commit", name, stored.data()));
+                    afterCommit.add(new Faults.Call("committed", name, stored.data()));
+                } else put.run();
             }
         }
 
@@ -248,6 +267,8 @@ public class DoubleSession {
                     checkLength(stored);
                     if (!messages.remove(stored)) continue;
                     if (isTransacted) onRollback.addFirst(() -> backOut(stored));
+                    if (isTransacted) beforeCommit.add(new Faults.Call("acknowledge", name(source), stored.data()));
+                    Faults.check(new Faults.Call("receive", name(source), stored.data()));
                     Message message = MqCodec.read(stored, source);
                     IbmMqDouble.received.add(new java.lang.ref.WeakReference<>(message));
                     return message;

@@ -12,7 +12,7 @@ import javax.jms.*;
  *
  * <p>IBM's code decides which properties are accepted, and converts messages to and from an MQMD and data (see MqCodec). Connections,
  * sessions, queues and selectors are imitations, so they prove nothing about IBM MQ. There are no reports, backout queues, expiry or
- * priority order. Tests set the switches and read the counters through JPype.
+ * priority order. Tests set the switches and read the counters through JPype. Faults fails a chosen call.
  */
 public class IbmMqDouble extends MQConnectionFactory {
     /** A message as the queue manager holds it. */
@@ -103,6 +103,7 @@ public class IbmMqDouble extends MQConnectionFactory {
         List.of(missing, forbidden, getDisabled, putDisabled, noShare).forEach(Set::clear);
         List.of(maxSessions, maxLength, maxHandles).forEach(limit -> limit.set(Integer.MAX_VALUE));
         received.clear();
+        Faults.clear();
         failingCommits.set(0);
         transitTime.set(0);
         peakSessions.set(openSessions.get());
