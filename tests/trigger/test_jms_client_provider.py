@@ -104,8 +104,13 @@ def test_consumer_is_rejected_if_it_needs_more_unsettled_messages_than_the_provi
         connection.create_session().create_consumer(Q, prefetch=9)
 
 
-@pytest.mark.parametrize(("settings", "overlaps"), [({}, True), ({"order_by": "uuid"}, False)], ids=["any order", "order_by"])
-def test_sends_overlap_only_if_calls_may_overtake_each_other(monkeypatch, settings, overlaps):
+@pytest.mark.parametrize(
+    ("settings", "keys", "overlapping"),
+    [({}, "xxz", "abc"), ({"order_by": "customer"}, "xyz", "abc"), ({"order_by": "customer"}, "xxz", "ac")],
+    ids=["any order", "two keys", "one key"],
+)
+def test_sends_overlap_only_if_calls_may_overtake_each_other(monkeypatch, settings, keys, overlapping):
+    """The send of `c`, which has a key of its own, shows that the trigger has had its chance to run `b`."""
     batches, gate, send = [], threading.Event(), SenderCache.send
 
     def held_send(cache, destination, contents, deadline=None):
@@ -117,19 +122,22 @@ def test_sends_overlap_only_if_calls_may_overtake_each_other(monkeypatch, settin
     with ScriptedBackend(replace(JMS, pipelines_sends=False)) as backend:
         worker = Worker(backend.url)
 
-        @worker.trigger(Q, concurrency=2, **settings)
+        @worker.trigger(Q, concurrency=3, **settings)
         def split(order: str, delivery: Delivery):
             for part in "12":
                 delivery.send("out", order + part)
 
         with worker:
-            for order in "ab":
-                backend.deliver(Q, Message(order, properties={"uuid": order}))
-                wait_until(lambda order=order: len(batches) > (order == "b" and overlaps))
-            assert batches == [["a1", "a2"], ["b1", "b2"]][: 1 + overlaps]
+            for order, key in zip("abc", keys, strict=True):
+                backend.deliver(Q, Message(order, properties={"customer": key}))
+                if order in overlapping:
+                    wait_until(lambda order=order: [order + "1", order + "2"] in batches)
+            assert batches == [[order + "1", order + "2"] for order in overlapping]
             gate.set()
-            wait_until(lambda: len(backend.waiting("out")) == 4)
-        assert overlaps or [content.body() for content in backend.waiting("out")] == ["a1", "a2", "b1", "b2"]
+            wait_until(lambda: len(backend.waiting("out")) == 6)
+        sent = [content.body() for content in backend.waiting("out")]
+    assert all(sent.index(order + "1") < sent.index(order + "2") for order in "abc")
+    assert "b" in overlapping or sent.index("a2") < sent.index("b1")
 
 
 def test_calls_that_end_together_send_side_by_side(monkeypatch):
