@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import fakeredis
 import pytest
-from shop_service import PAYMENTS, worker
+from shop_service import PAYMENTS, charge, worker
 
 from jmsclient import AcknowledgeMode, connect
 from jmsclient.history import RedisHistory
@@ -69,6 +69,23 @@ def test_the_resolver_decides_after_a_crash(
     jms.send("orders", ORDER)
     jms.settled()
     assert (report.call_count, len(jms.in_doubt)) == (charges, parked)
+
+
+def test_a_crash_at_any_line_charges_once_or_parks_the_order(jms: Jms, report: Mock) -> None:
+    payment = PAYMENTS / "17"
+
+    def prepare() -> None:
+        payment.unlink(missing_ok=True)
+        report.reset_mock()
+
+    def check(scenario: Jms) -> None:
+        if scenario.in_doubt:
+            assert payment.read_text() == "pending"
+            assert report.call_count <= 1
+        else:
+            assert (payment.read_text(), report.call_count) == ("paid", 1)
+
+    jms.crash_everywhere(worker, [("orders", ORDER)], prepare=prepare, check=check, inside=[charge])
 
 
 def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, report: Mock) -> None:
