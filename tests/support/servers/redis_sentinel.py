@@ -57,7 +57,7 @@ class SentinelGroup:
     def is_healthy(self) -> bool:
         """Return whether every Sentinel knows its peers and a replica that it could promote."""
         return all(
-            client.sentinel_master(SERVICE)["num-other-sentinels"] == len(self.clients) - 1
+            client.sentinel_masters()[SERVICE]["num-other-sentinels"] == len(self.clients) - 1
             and any(
                 replica["flags"] == "slave" and replica["master-link-status"] == "ok" for replica in client.sentinel_slaves(SERVICE)
             )
@@ -66,7 +66,7 @@ class SentinelGroup:
 
     @property
     def master(self) -> RedisServer:
-        port = self.clients[-1].sentinel_master(SERVICE)["port"]
+        port = self.clients[-1].sentinel_masters()[SERVICE]["port"]
         return next(server for server in self.servers if server.port == port)
 
     def begin_failover(self) -> None:
