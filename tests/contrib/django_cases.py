@@ -228,6 +228,25 @@ def test_relay_crash_creates_no_duplicate_invoice(jms):
     jms.crash_everywhere(worker, [("in", "5")], prepare=Invoice.objects.all().delete, check=lambda _: Invoice.objects.get())
 
 
+def test_crash_between_two_writes_is_harmless_only_in_a_transaction(jms):
+    def book(cents: str):
+        if not Order.objects.exists():
+            Order.objects.create(cents=cents)
+            Order.objects.create(cents=cents)
+
+    def search(handler, **arguments):
+        worker = DjangoWorker(discover=False)
+        worker.trigger("in", in_doubt="run")(handler)
+        arguments |= {"prepare": Order.objects.all().delete, "check": lambda _: Order.objects.count() == 2}
+        jms.crash_everywhere(worker, [("in", "5")], **arguments)
+
+    if connection.vendor != "mysql":  # the fixture does not see the commits of mysqlclient
+        with pytest.raises(AssertionError, match=r"^a crash after a commit"):
+            search(book)
+    nested = transaction.atomic(transaction.atomic(book))
+    search(nested, inside=nested)
+
+
 def count_waiting():
     call_command("jmsclient", "outbox", "stats", "--format=json", "--settings=shop.settings", stdout=(output := io.StringIO()))
     return sum(json.loads(line)["waiting"] for line in output.getvalue().splitlines())
