@@ -1,4 +1,7 @@
-"""RabbitMQ 4.2 from conda-forge, as a single node or as a cluster. Needs `micromamba`, but not root."""
+"""RabbitMQ 4.2 from conda-forge, as a single node or as a cluster. Needs `micromamba`, but not root.
+
+`JMSCLIENT_TEST_RABBITMQ42_PREFIX` names another installation to run instead, such as that of `.ci/rabbitmq43.sh`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class RabbitMQ42(RabbitMQ):
         self._schedulers = schedulers
 
     def prepare(self) -> None:
-        self._prefix = conda_prefix("rabbitmq-server", VERSION)
+        self._prefix = Path(os.environ.get("JMSCLIENT_TEST_RABBITMQ42_PREFIX") or conda_prefix("rabbitmq-server", VERSION))
         self.folder.mkdir(parents=True, exist_ok=True)
         self.configure(self.folder, plugin=",".join(self.plugins), more=self.config + "\n")
 
