@@ -159,6 +159,13 @@ class MemoryOutbox(OutboxStore):
                 state.in_order = False
             self._drop_if_empty(message.queue, state)
 
+    def peek(self, queue: OutboxQueue) -> list[Row]:
+        with self._lock:
+            state = self._queues.get(queue, _Queue())
+            state.sort()
+            records = list(islice(state.waiting.items(), BATCH_MESSAGES))
+        return [(position, record.key, record.envelope) for position, record in records]
+
     def held(self, queue: OutboxQueue) -> list[Row]:
         with self._lock:
             by_key = self._queues.get(queue, _Queue()).held

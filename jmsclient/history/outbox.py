@@ -141,6 +141,12 @@ class OutboxStore(ABC):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""
 
+    def peek(self, queue: OutboxQueue) -> list[Row]:
+        """Return a queue's first batch without sending it. This default takes a lease, and returns nothing while a relay has it."""
+        rows = self.take(queue, "peek", 0.0)
+        self.settle(queue, "peek", [], {})
+        return rows or []
+
     def held(self, queue: OutboxQueue) -> list[Row]:
         """List the messages that wait behind a refused message."""
         return []

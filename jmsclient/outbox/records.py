@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypedDict
@@ -21,6 +21,7 @@ from jmsclient.history.outbox import LATEST_DUE, EnvelopeSearch, Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
+from jmsclient.message.commit_groups import commit_group
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
 from jmsclient.transport.contract import Peer
 
@@ -133,6 +134,29 @@ def redirected(envelope: bytes, target: Destination) -> bytes:
 def read(envelope: bytes) -> EnvelopeContent:
     """Decode a stored message. Raises MessageFormatError."""
     return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTE_PREFIX) else envelope)
+
+
+def uuid_of(row: Row) -> str:
+    """Return the name by which an operator selects a stored message."""
+    with suppress(MessageFormatError):
+        return str(read(row[2]).properties().get("uuid"))
+    return f"unreadable-{row[0]}"
+
+
+def commit_group_of(row: Row) -> str | None:
+    """Return the name of a stored message's commit group, or None."""
+    if b'"commit_group"' in row[2]:
+        with suppress(MessageFormatError):  # the send reports the error
+            return commit_group(from_record(row[2], 0.0))
+    return None
+
+
+def commit_units(rows: Sequence[Row]) -> list[list[Row]]:
+    """Join the rows of each commit group. Every other row is a unit of its own."""
+    units: dict[object, list[Row]] = {}
+    for row in rows:
+        units.setdefault(commit_group_of(row) or row[0], []).append(row)
+    return list(units.values())
 
 
 def uuid_search(uuid: str | UUID) -> EnvelopeSearch:

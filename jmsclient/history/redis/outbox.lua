@@ -88,6 +88,17 @@ function operations.take()
   return result
 end
 
+-- Arguments: maximum messages, maximum bytes. Returns alternating records and positions.
+function operations.peek()
+  local result, bytes = {}, tonumber(ARGV[4])
+  for rank = 0, tonumber(ARGV[3]) - 1 do
+    local entry = call('ZRANGE', waiting, rank, rank, 'WITHSCORES')
+    if not entry[1] or bytes <= 0 then break end
+    result[2 * rank + 1], result[2 * rank + 2], bytes = entry[1], entry[2], bytes - #entry[1]
+  end
+  return result
+end
+
 -- Arguments: owner, the number of sent ranges, their first and last positions, then refused positions and their reasons.
 function operations.settle()
   if call('HGET', state, 'owner') == ARGV[3] then call('HDEL', state, 'owner', 'until') end

@@ -85,6 +85,10 @@ class RedisOutbox(OutboxStore):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         self._run("resolve", message.queue, message.position, int(retry))
 
+    def peek(self, queue: OutboxQueue) -> list[Row]:
+        rows = self._run("peek", queue, BATCH_MESSAGES, BATCH_BYTES)
+        return list(map(_row, rows[::2], rows[1::2]))
+
     def held(self, queue: OutboxQueue) -> list[Row]:
         rows = self._run("held", queue)
         return list(map(_row, rows[::2], rows[1::2]))

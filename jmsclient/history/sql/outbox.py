@@ -146,17 +146,11 @@ class SqlOutbox(OutboxStore):
 
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
-        waiting = f"FROM jmsclient_outbox WHERE {_WAITING_CONDITION}"
         with self._writing_to(key) as driver:
             now = self._now(driver)
             if not dialect_of(driver).lease_queue(driver, key, owner, now, now + lease):
                 return None
-            head_rows = _run_indexed(driver, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT {BATCH_MESSAGES}", key).rows
-            if not head_rows:
-                return []
-            # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
-            batch = _id_condition([position for position, _ in _within_batch_bytes(head_rows)])
-            rows = _run_indexed(driver, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
+            rows = _first_batch(driver, key)
             blocked = self._blocked_keys(driver, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
                 condition = f"{_WAITING_CONDITION} AND {_id_condition(held)}"
@@ -200,6 +194,10 @@ class SqlOutbox(OutboxStore):
             _run_indexed(driver, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
             if message.key:
                 self._run_for_keys(driver, requeue, key, "held", [message.key])
+
+    def peek(self, queue: OutboxQueue) -> list[Row]:
+        rows = self._read(lambda driver: _first_batch(driver, self._key(*queue)))
+        return [(position, key, bytes(envelope)) for position, key, envelope in rows]
 
     def held(self, queue: OutboxQueue) -> list[Row]:
         select = f"SELECT id, order_key, envelope FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = 'held' ORDER BY id"
@@ -339,6 +337,16 @@ class SqlOutbox(OutboxStore):
 
 def _run_indexed(driver: Driver, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
     return dialect_of(driver).run_indexed(driver, statement, values, index)
+
+
+def _first_batch(driver: Driver, key: Sequence[str]) -> Sequence[Any]:
+    waiting = f"FROM jmsclient_outbox WHERE {_WAITING_CONDITION}"
+    head_rows = _run_indexed(driver, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT {BATCH_MESSAGES}", key).rows
+    if not head_rows:
+        return []
+    # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
+    batch = _id_condition([position for position, _ in _within_batch_bytes(head_rows)])
+    return _run_indexed(driver, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
 
 
 def _create(driver: Driver) -> None:
