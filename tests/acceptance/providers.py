@@ -61,6 +61,7 @@ EXCEPTIONS = {
     },
     "needs a client that can prove a rollback": set(PROVIDERS) - _ACTIVEMQ_CLIENTS,
     "needs a second node of a cluster": set(PROVIDERS) - {ArtemisCluster.name},
+    "needs IBM MQ": set(PROVIDERS) - {"ibm_mq"},
     # Over AMQP, Classic has no usable count, and Artemis does not always raise it when a connection breaks.
     "the message ran twice, because the provider did not count its delivery; give your workers a history": (
         Classic.name,

@@ -47,6 +47,21 @@ def refused_send_affects_only_its_own_message(stage, **settings):
 
 @also_transacted
 @scene
+def text_outside_its_ccsid_fails_only_its_own_message(stage, **settings):
+    if "IBM" not in stage.connection.metadata.provider_name:
+        raise NotApplicable("IBM MQ")
+
+    def register(name: str, delivery: Delivery):
+        delivery.send(stage.output, name, properties={"JMS_IBM_Character_Set": "819"})
+
+    stage.send("before", "O\u2019Example", "after")
+    with stage.worker(register, **settings):
+        expect("output", stage.texts(stage.output, 2), ["before", "after"])
+        expect("dead letters", stage.texts(stage.failed, 1), ["O\u2019Example"])
+
+
+@also_transacted
+@scene
 def send_to_a_missing_queue_fails_only_its_own_message(stage, **settings):
     missing = stage.special_queue("missing")
 
