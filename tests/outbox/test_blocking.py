@@ -192,6 +192,13 @@ class TestCommands:
         assert self.run("drop", "g1", "--destination", "audit")[0] == 0
         assert (self.store.destinations("book"), len(self.waiting())) == ([QUEUE.destination], 3)
 
+    def test_drop_of_a_refused_message_spares_a_waiting_one_with_its_uuid(self):
+        add(self.database, record("g1", queue="audit"))
+        audit = QUEUE._replace(destination="queue:///audit")
+        self.store.settle(audit, "relay", [], {row[0]: "missing" for row in self.store.take(audit, "relay", 60)})
+        assert self.run("drop", "g1", "--trigger", "book")[:2] == (0, "1 dropped\n")
+        assert self.waiting() == ["g1", "g2", "later"]
+
     def test_list_points_out_old_messages_without_a_lease(self, monkeypatch):
         monkeypatch.setattr(type(self.store), "take", None)
         monkeypatch.setattr("jmsclient.cli.outbox.LONG_WAIT", 600)

@@ -8,7 +8,7 @@ from jmsclient.cli.main import main
 from jmsclient.history import Complete
 from jmsclient.history.commands import Outgoing
 from jmsclient.history.outbox import OutboxQueue
-from jmsclient.operations.refused_messages import delete_held, held_behind, refusals_in
+from jmsclient.operations.refused_messages import UNCONFIRMED, delete_held, held_behind, refusals_in
 
 pytestmark = pytest.mark.rule("TR-82")
 QUEUE = OutboxQueue("", "queue:///orders")
@@ -69,6 +69,15 @@ def test_smaller_messages_behind_one_that_is_too_large_are_sent(outbox, store, d
     with outbox.relay(broker):
         assert [message.body for message in receive("orders", len(sent))] == sent
     assert outbox.backlog() == []
+
+
+@pytest.mark.parametrize("reason", ["CCSID 500 cannot represent a character; correct the message's text", UNCONFIRMED])
+def test_messages_behind_one_with_its_own_fault_are_kept(outbox, store, drop, reason):
+    store("a1", "a2", "a3")
+    first, *later = outbox.store.take(QUEUE, "relay", 60)
+    outbox.store.settle(QUEUE, "relay", [], {first[0]: reason})
+    assert drop("--yes")[:2] == (0, "1 dropped\n")
+    assert outbox.store.peek(QUEUE) == later
 
 
 def test_every_store_deletes_only_the_chosen_held_messages(history):

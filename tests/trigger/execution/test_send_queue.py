@@ -163,3 +163,22 @@ def test_call_that_is_withdrawn_during_its_attempt_ends_once(force, fault, resul
     queue.submit(publications, done.append)
     threads.get_nowait()()
     assert [type(publication.error) for publication in done] == [result]
+
+
+def test_failing_send_in_a_history_transaction_fails_its_whole_batch(monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.execution.send_queue.REFUSAL_TIMEOUT", 0.0)
+    arrived, threads = [], SimpleQueue()
+
+    def send(destination, contents, deadline, terms):
+        if contents[0].body() == "bad":
+            raise SendError("rejected")
+        arrived.extend(contents)
+
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    queue = SendQueue("book", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
+    publication = Publication([OutgoingMessage(word, OUT, line(word, word, word)) for word in ("bad", "good")])
+    publication.in_transaction = True
+    queue.submit([publication], lambda _: None)
+    threads.get_nowait()()
+    assert isinstance(publication.error, SendInDoubtError)
+    assert arrived == []

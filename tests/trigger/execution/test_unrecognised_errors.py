@@ -75,7 +75,7 @@ def test_transacted_send_counts_as_stalled_until_its_rerun(shop, monkeypatch):
 def test_only_the_brokers_rollbacks_wait_from_the_fourth_delivery(backend, monkeypatch, cause, expected):
     delays, runs = [], []
     monkeypatch.setattr(failures, "delay_after_failures", lambda count: delays.append(count) or 0.0)
-    monkeypatch.setattr(publisher, "delay_after_failures", lambda _: 0.0)
+    monkeypatch.setattr(publisher, "delay_after_failures", lambda _: 600 if cause == "send" else 0.0)
     monkeypatch.setattr("jmsclient.jms.receiving.failure_tracker.MAX_REDELIVERY_DELAY", 0.0)
     worker = Worker(backend.url, history="memory:")
 
