@@ -148,6 +148,15 @@ def test_commit_with_an_unknown_outcome_is_parked(service, mode, one):
     assert (sorted(service.arrived()), sorted(service.runs)) == (OTHERS if one else [], ALL)
 
 
+def test_recurring_rollback_fails_readiness_until_a_commit_succeeds(service, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.state.recurring_rollbacks.RERUN_TIMEOUT", 600)
+    service.fail("commit", 2003)
+    service.start("transacted")
+    wait_until(lambda: service.problem().startswith("send: the broker keeps rolling back"))
+    service.faults.clear()
+    wait_until(lambda: service.arrived() == ALL and not service.problem())
+
+
 def test_outbox_outlasts_an_outage_of_commits(service):
     service.fail("commit")
     service.start("outbox")

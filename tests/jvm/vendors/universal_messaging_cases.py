@@ -42,7 +42,7 @@ class Shop:
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
     monkeypatch.setattr(failures, "SEND_RETRY_DELAY", 0.01)
-    monkeypatch.setattr(failures, "delay_after_failures", lambda count: 0.0)
+    monkeypatch.setattr(failures, "rollback_delay", lambda item: 0.0)
     with connect(URL) as connection:
         yield Shop(connection, f"sqlite:{tmp_path}/history.db")
 

@@ -71,10 +71,10 @@ def test_transacted_send_counts_as_stalled_until_its_rerun(shop, monkeypatch):
     assert standstill.cause == "cannot send to bad: XYZ0001"
 
 
-@pytest.mark.parametrize(("cause", "expected"), [("commit", [5, 6]), ("send", [5, 6]), ("handler", []), ("unrecognised", [])])
+@pytest.mark.parametrize(("cause", "expected"), [("commit", [4, 5]), ("send", [4, 5]), ("handler", []), ("unrecognised", [])])
 def test_only_the_brokers_rollbacks_wait_from_the_fourth_delivery(backend, monkeypatch, cause, expected):
     delays, runs = [], []
-    monkeypatch.setattr(failures, "delay_after_failures", lambda count: delays.append(count) or 0.0)
+    monkeypatch.setattr(failures, "rollback_delay", lambda item: delays.append(item.arrival.delivery_count) or 0.0)
     monkeypatch.setattr(publisher, "delay_after_failures", lambda _: 600 if cause == "send" else 0.0)
     monkeypatch.setattr("jmsclient.jms.receiving.failure_tracker.MAX_REDELIVERY_DELAY", 0.0)
     worker = Worker(backend.url, history="memory:")
