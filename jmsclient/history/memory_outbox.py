@@ -159,6 +159,11 @@ class MemoryOutbox(OutboxStore):
                 state.in_order = False
             self._drop_if_empty(message.queue, state)
 
+    def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
+        with self._lock:
+            state = self._queues.get(queue, _Queue())
+            return state.owner is not None and state.lease_until + grace > self._clock.monotonic()
+
     def peek(self, queue: OutboxQueue) -> list[Row]:
         with self._lock:
             state = self._queues.get(queue, _Queue())

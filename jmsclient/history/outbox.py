@@ -141,6 +141,10 @@ class OutboxStore(ABC):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""
 
+    def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
+        """Return whether a lease has not been settled, and has not expired more than `grace` seconds ago. False if unknown."""
+        return False
+
     def peek(self, queue: OutboxQueue) -> list[Row]:
         """Return a queue's first batch without sending it. This default takes a lease, and returns nothing while a relay has it."""
         rows = self.take(queue, "peek", 0.0)

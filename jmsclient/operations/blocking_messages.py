@@ -15,9 +15,12 @@ from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import OutboxQueue, OutboxStore, RefusedMessage, Row
 from jmsclient.operations.refused_messages import UNCONFIRMED, Refusal
 from jmsclient.outbox.records import commit_units
+from jmsclient.outbox.sender import CONFIRM_TIMEOUT, REQUEST_TIMEOUT
 
-LEASE = 30.0
-LEASE_TIMEOUT = 10.0
+LEASE_GRACE = REQUEST_TIMEOUT + CONFIRM_TIMEOUT
+"""Seconds after its lease has expired for which a relay may still be waiting for the broker. After that, it counts as dead."""
+LEASE_TIMEOUT = LEASE_GRACE + 10.0
+LEASE = LEASE_TIMEOUT + 15.0
 LEASE_POLL_INTERVAL = 0.05
 
 
@@ -64,7 +67,7 @@ def set_aside(store: OutboxStore, messages: Iterable[BlockingMessage]) -> Iterat
 @contextmanager
 def _lease(store: OutboxStore, queue: OutboxQueue, deadline: float | None) -> Iterator[list[Row]]:
     owner = new_token()
-    while (rows := store.take(queue, owner, LEASE)) is None:
+    while store.is_taken(queue, LEASE_GRACE) or (rows := store.take(queue, owner, LEASE)) is None:
         if SYSTEM_CLOCK.remaining(deadline) == 0:
             raise RequestTimeoutError(f"a relay is sending to {display_name(queue.destination)}, so nothing was changed; try again")
         SYSTEM_CLOCK.wakeup().wait(LEASE_POLL_INTERVAL)

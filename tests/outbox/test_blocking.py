@@ -85,7 +85,7 @@ def test_bisection_does_not_delay_another_route_of_the_queue():
     [
         (errors.DestinationPausedError("paused"), {"a"}),
         (errors.SendError("rejected"), {"a"}),
-        (errors.ResourceAllocationError("full"), set()),
+        (errors.ResourceAllocationError("full"), {"a"}),
         (errors.ConnectionLostError("lost"), set()),
         (errors.SendError("unconfirmed", in_doubt=["id"]), set()),
     ],
@@ -121,6 +121,31 @@ def test_relay_names_each_failing_message_once(outbox, database, database_url, b
         assert [message.body for message in receive("orders", 2)] == ["a", "b"]
     assert named() == ["X1", "X2"]
     assert [event.name for event in events].count("outbox_delayed") == 1
+
+
+def test_first_message_of_a_full_destination_is_named_only_after_a_long_wait(outbox, database, broker, events, monkeypatch):
+    monkeypatch.setattr(EmbeddedSender, "send", Mock(spec=[], side_effect=errors.ResourceAllocationError("full")))
+    monkeypatch.setattr("jmsclient.outbox.relay.RETRY_INTERVAL", 0.01)
+    with database:
+        uuid = outbox.send("orders", "large", connection=database)
+    with outbox.relay(broker) as relay:
+        wait_until(lambda: "outbox_delayed" in [event.name for event in events])
+        assert relay.send_standstill.cause == "cannot send to orders: full"
+        monkeypatch.setattr("jmsclient.outbox.relay.FULL_NAMING_DELAY", 0.0)
+        wait_until(lambda: any(uuid in event.text for event in events))
+
+
+def test_repair_waits_for_a_send_that_outlasts_its_lease_until_the_relay_counts_as_dead(history, monkeypatch):
+    monkeypatch.setattr("jmsclient.operations.blocking_messages.LEASE_TIMEOUT", 0.01)
+    add(history, record("a"))
+    store = history.outbox
+    store.take(QUEUE, "slow relay", -1)
+    with pytest.raises(errors.RequestTimeoutError, match="a relay is sending"), set_aside(store, blocking_messages(store)):
+        pass
+    monkeypatch.setattr("jmsclient.operations.blocking_messages.LEASE_GRACE", 0.0)
+    with set_aside(store, blocking_messages(store)):
+        assert len(store.refused(QUEUE, 10)) == 1
+    assert not store.is_taken(QUEUE, 60)
 
 
 def test_peek_shows_the_first_batch_despite_a_lease(history):

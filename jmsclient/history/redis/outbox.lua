@@ -88,6 +88,11 @@ function operations.take()
   return result
 end
 
+-- Argument: the microseconds for which an expired lease still counts. Returns 1 or 0.
+function operations.is_taken()
+  return tonumber(call('HGET', state, 'until') or 0) + tonumber(ARGV[3]) > now and 1 or 0
+end
+
 -- Arguments: maximum messages, maximum bytes. Returns alternating records and positions.
 function operations.peek()
   local result, bytes = {}, tonumber(ARGV[4])

@@ -85,6 +85,9 @@ class RedisOutbox(OutboxStore):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         self._run("resolve", message.queue, message.position, int(retry))
 
+    def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
+        return bool(self._run("is_taken", queue, int(grace * 1e6)))
+
     def peek(self, queue: OutboxQueue) -> list[Row]:
         rows = self._run("peek", queue, BATCH_MESSAGES, BATCH_BYTES)
         return list(map(_row, rows[::2], rows[1::2]))

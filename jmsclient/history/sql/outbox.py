@@ -195,6 +195,10 @@ class SqlOutbox(OutboxStore):
             if message.key:
                 self._run_for_keys(driver, requeue, key, "held", [message.key])
 
+    def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
+        select = f"SELECT owner FROM jmsclient_outbox_leases WHERE {_QUEUE_CONDITION} AND lease_until > ?"
+        return bool(self._read(lambda driver: driver.execute(select, (*self._key(*queue), self._now(driver) - grace)).rows))
+
     def peek(self, queue: OutboxQueue) -> list[Row]:
         rows = self._read(lambda driver: _first_batch(driver, self._key(*queue)))
         return [(position, key, bytes(envelope)) for position, key, envelope in rows]
