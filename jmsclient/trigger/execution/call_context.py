@@ -25,6 +25,12 @@ FIELDS = ("jms_trigger", "jms_message_id", "jms_attempt")
 _CURRENT_JOB: ContextVar[tuple[str, Job] | None] = ContextVar("jmsclient_call", default=None)
 
 
+def calling_trigger() -> str | None:
+    """Return the trigger whose handler or resolver runs in this context, or None. Needs `instruments.log_context`."""
+    call = _CURRENT_JOB.get()
+    return None if call is None else call[0]
+
+
 class HandlerLogFilter(logging.Filter):
     """Adds `jms_trigger`, `jms_message_id` and `jms_attempt` to the log records of handlers and resolvers.
 
