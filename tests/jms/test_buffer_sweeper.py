@@ -17,6 +17,7 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBac
 from jmsclient.transport.registry import parse_url
 from tests.support.jms import fill, receive_message
 from tests.support.recorded import named
+from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
 RemainingMessages = Callable[..., list[tuple[str | None, int]]]
@@ -198,6 +199,7 @@ def test_kept_message_is_released_after_half_of_the_brokers_hold_limit(clock: Ma
             fill(consumer, 3)
             passed = advance_until(clock, lambda: consumer.read_ahead.released == 2, limit=15)
             assert 10 <= passed < 15
+            wait_until(lambda: named(events, "hold_limit"))
             (event,) = named(events, "hold_limit")
             assert event.fields["released"] == 2
             fill(consumer, 3)  # the consumer still has demand, so the released messages arrive again
