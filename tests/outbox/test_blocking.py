@@ -115,6 +115,8 @@ def test_relay_names_each_failing_message_once(outbox, database, database_url, b
     with outbox.relay(broker) as relay:
         wait_until(lambda: len(failures) > 4)
         assert relay.send_standstill.cause == "cannot send to orders (first message: X1): XYZ0001"
+        assert main(["outbox", "retry", "X1", "--to", "other", "--history", database_url]) == 0
+        wait_until(lambda: "cannot send to other (first message: X1)" in relay.send_standstill.cause)
         assert main(["outbox", "drop", "X1", "--history", database_url]) == 0
         wait_until(lambda: "X2" in named())
         assert main(["outbox", "drop", "X2", "--history", database_url]) == 0

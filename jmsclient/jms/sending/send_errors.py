@@ -41,6 +41,11 @@ def is_permanent(error: BaseException) -> bool:
     return _caused_by(error, ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)
 
 
+def is_rejection(error: BaseException) -> bool:
+    """Return whether the broker turned single messages down without a reason that we know, as it can over AMQP."""
+    return isinstance(error, SendError) and error.__cause__ is None and not error.in_doubt
+
+
 def is_known_id(error: BaseException) -> bool:
     """Return whether Artemis refused a commit for a known `_AMQ_DUPL_ID`. Over AMQP, only the error's text shows that."""
     return isinstance(error.__cause__, TransactionRolledBackError) and "Duplicate message detected" in str(error.__cause__)

@@ -48,6 +48,15 @@ def test_failing_send_parks_no_neighbour(shop, monkeypatch, error, kind, setting
     assert (shop.bodies("bad"), len(shop.ran)) == ([first, *others], 4)
 
 
+def test_rejected_send_fails_one_message_of_a_transacted_batch(shop):
+    shared = fail_second_of_four(shop, errors.SendError("rejected"))
+    shared += ["m0", "m1"]
+    with shop.worker("batch", batch=4, transacted=True):
+        wait_until(lambda: shop.completed() == 4)
+    assert [letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")] == ["m1"]
+    assert sorted(shop.bodies("bad")) == ["m0", "m2", "m3"]
+
+
 def test_earlier_send_does_not_wait_for_a_failing_one(shop):
     shared = fail_second_of_four(shop, UNKNOWN)
     with shop.worker(concurrency=4):
