@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient import Delivery, Session, Worker, errors
+from jmsclient import Delivery, Message, Session, Worker, errors
 from jmsclient.jms.sending.send_errors import is_rollback_by_broker
 from jmsclient.trigger.execution import publisher, send_queue, send_watch
 from jmsclient.trigger.policies import failures
@@ -57,6 +57,41 @@ def test_rejected_send_fails_one_message_of_a_transacted_batch(shop):
     assert sorted(shop.bodies("bad")) == ["m0", "m2", "m3"]
 
 
+def reject_batch_and_then(shop, error):
+    """Reject the first send that several orders share, and fail the next send with `error`. Return the rejected bodies."""
+    rejected = []
+
+    def fault(contents, send):
+        if rejected:
+            shop.fault = None
+            raise error
+        if len(contents) > 1:
+            rejected.extend(content.body() for content in contents)
+            raise errors.SendError("rejected", confirmed=[contents[0].message_id])
+
+    shop.fault = fault
+    shop.order(*["bad"] * 4)
+    return rejected
+
+
+@pytest.mark.parametrize("error", [errors.ResourceAllocationError("full"), UNKNOWN, rollback()])
+def test_transacted_batch_that_fills_its_queue_fails_without_a_rerun(shop, caplog, error):
+    rejected = reject_batch_and_then(shop, error)
+    with shop.worker("batch", batch=4, transacted=True):
+        wait_until(lambda: shop.completed() == 4)
+    assert sorted(letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")) == rejected != []
+    assert len(shop.ran) == 4
+    assert "handler_failed" in {getattr(record, "event", None) for record in caplog.records}
+
+
+def test_outage_after_a_rejection_reruns_a_transacted_batch(shop):
+    rejected = reject_batch_and_then(shop, errors.ConnectionLostError())
+    with shop.worker("batch", batch=4, transacted=True):
+        wait_until(lambda: shop.completed() == 4)
+    assert (sorted(shop.bodies("bad")), len(shop.backend.waiting("DLQ"))) == (["m0", "m1", "m2", "m3"], 0)
+    assert len(shop.ran) == 4 + len(rejected) > 4
+
+
 def test_earlier_send_does_not_wait_for_a_failing_one(shop):
     shared = fail_second_of_four(shop, UNKNOWN)
     with shop.worker(concurrency=4):
@@ -102,6 +137,36 @@ def test_only_the_brokers_rollbacks_wait_from_the_fourth_delivery(backend, monke
     with worker:
         wait_until(lambda: backend.waiting("invoices"))
     assert (len(runs), delays) == (6, expected)
+
+
+@pytest.mark.rule("TR-46")
+@pytest.mark.parametrize("settings", [{}, {"in_doubt": "run"}, {"id_from": lambda message: message.properties["uuid"]}])
+def test_recurring_rollback_holds_only_one_handler(shop, monkeypatch, settings):
+    delayed = []
+    monkeypatch.setattr(failures, "rollback_delay", lambda item: delayed.append(item) or 600.0)
+    shop.fault = raising(rollback())
+    shop.order("bad")
+    with shop.worker(transacted=True, concurrency=4, **settings) as worker:
+        wait_until(lambda: delayed)
+        shop.backend.deliver(Q, [Message("good", properties={"uuid": f"g{number}"}) for number in range(8)])
+        wait_until(lambda: len(shop.bodies("good")) >= 6 and worker.triggers[Q].counters["in_progress"])
+    assert (shop.ran.count("m0"), len(delayed)) == (4, 1)
+
+
+@pytest.mark.rule("TR-46")
+@pytest.mark.parametrize("in_progress", ["redeliver", "in_doubt"])
+def test_message_runs_as_new_after_the_delay_of_a_rollback(shop, monkeypatch, in_progress):
+    monkeypatch.setattr(failures, "rollback_delay", lambda item: 0.05)
+
+    def fault(contents, send):
+        if len(shop.ran) <= 5:
+            raise rollback()
+
+    shop.fault = fault
+    shop.order("bad")
+    with shop.worker(transacted=True, in_progress=in_progress):
+        wait_until(shop.completed)
+    assert (shop.bodies("bad"), len(shop.ran), shop.stored()) == (["m0"], 6, {})
 
 
 @pytest.mark.parametrize(
