@@ -1,6 +1,12 @@
-"""Classifies the errors of `Sender.send` for a trigger's publisher."""
+"""Classifies the errors of `Sender.send` for a trigger's publisher and the outbox's relay.
+
+`classify` gives each error one reason. `is_outage` is a separate question, because a send can fail for any reason and also leave
+messages unconfirmed, or lose its connection.
+"""
 
 from __future__ import annotations
+
+from enum import Enum, auto
 
 from jmsclient.errors import (
     ConfigurationError,
@@ -17,6 +23,50 @@ from jmsclient.errors import (
 )
 
 
+class SendFailure(Enum):
+    """The reason why a send failed."""
+
+    PERMANENT = auto()
+    """The send will keep failing until the message, the program or the broker's configuration changes."""
+    PAUSED = auto()
+    """The destination is paused, and the same send can be repeated."""
+    FULL = auto()
+    """The destination is full, or the broker has rolled back because it is full or paused."""
+    REJECTED = auto()
+    """The broker turned single messages down over AMQP without a known reason, or a queue filled up during the send."""
+    ROLLED_BACK = auto()
+    """The broker chose to roll the transaction back, without a known reason."""
+    UNKNOWN = auto()
+    """The provider raised an error of unknown meaning, although its connection works."""
+    OTHER = auto()
+    """The error says nothing about the messages or their destination, as after a timeout or on a closed session."""
+
+
+BACKPRESSURE = (SendFailure.FULL, SendFailure.PAUSED)
+"""The reasons for which a send waits for its destination without a time limit."""
+UNEXPLAINED = (SendFailure.ROLLED_BACK, SendFailure.UNKNOWN)
+"""The reasons for which a send fails as a whole, so that any one of its messages may be at fault."""
+_PERMANENT_ERRORS = (ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)
+
+
+def classify(error: BaseException) -> SendFailure:
+    """Return the reason why a send failed. If several reasons apply, the first in `SendFailure` counts."""
+    if not isinstance(error, JmsClientError) or _caused_by(error, *_PERMANENT_ERRORS):
+        return SendFailure.PERMANENT
+    reason = _unwrapped(error)
+    if isinstance(reason, DestinationPausedError):
+        return SendFailure.PAUSED
+    if _caused_by(reason, ResourceAllocationError, DestinationPausedError):
+        return SendFailure.FULL
+    if isinstance(error, SendError) and reason is None and not error.in_doubt:
+        return SendFailure.REJECTED
+    if is_rollback_by_broker(reason):
+        return SendFailure.ROLLED_BACK
+    if type(reason) is JmsClientError:
+        return SendFailure.UNKNOWN
+    return SendFailure.OTHER
+
+
 def is_outage(error: BaseException) -> bool:
     """Return whether the broker was unavailable or did not respond."""
     if isinstance(error, SendError):
@@ -24,50 +74,19 @@ def is_outage(error: BaseException) -> bool:
     return isinstance(error, ConnectionLostError | RequestTimeoutError)
 
 
-def is_backpressure(error: BaseException) -> bool:
-    """Return whether the destination is full or paused."""
-    return _caused_by(error, ResourceAllocationError, DestinationPausedError) and not _caused_by(error, MessageTooLargeError)
-
-
-def is_paused(error: BaseException) -> bool:
-    """Return whether the destination is paused."""
-    return isinstance(error.__cause__ if isinstance(error, SendError) else error, DestinationPausedError)
-
-
-def is_permanent(error: BaseException) -> bool:
-    """Return whether the send will keep failing until the message, the program or the broker's configuration changes."""
-    if not isinstance(error, JmsClientError):
-        return True
-    return _caused_by(error, ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)
-
-
-def is_rejection(error: BaseException) -> bool:
-    """Return whether the broker turned single messages down without a reason that we know, as it can over AMQP."""
-    return isinstance(error, SendError) and error.__cause__ is None and not error.in_doubt
-
-
-def is_known_id(error: BaseException) -> bool:
-    """Return whether Artemis refused a commit for a known `_AMQ_DUPL_ID`. Over AMQP, only the error's text shows that."""
-    return isinstance(error.__cause__, TransactionRolledBackError) and "Duplicate message detected" in str(error.__cause__)
-
-
-def is_unclassified(error: BaseException) -> bool:
-    """Return whether the provider raised an error of unknown meaning, although its connection works."""
-    return type(error.__cause__ if isinstance(error, SendError) else error) is JmsClientError
-
-
 def is_rollback_by_broker(error: BaseException | None) -> bool:
-    """Return whether the broker chose to roll a transaction back, and neither an outage nor an unclassified error forced that."""
+    """Return whether the broker chose to roll a transaction back, and neither an outage nor an unknown error forced that."""
     if not isinstance(error, TransactionRolledBackError):
         return False
     cause = error.__cause__
-    return cause is None or not (is_outage(cause) or is_unclassified(cause) or _caused_by(cause, ConnectionLostError))
+    if cause is None:
+        return True
+    return not (is_outage(cause) or type(_unwrapped(cause)) is JmsClientError or _caused_by(cause, ConnectionLostError))
 
 
-def is_unexplained(error: BaseException) -> bool:
-    """Return whether a send failed as a whole without a known reason, so that any one of its messages may be at fault."""
-    is_rollback = is_rollback_by_broker(error.__cause__ if isinstance(error, SendError) else error)
-    return is_unclassified(error) or (is_rollback and not is_backpressure(error) and not is_permanent(error))
+def _unwrapped(error: BaseException) -> BaseException | None:
+    """Return the error itself, or the cause of a SendError, which only lists the messages."""
+    return error.__cause__ if isinstance(error, SendError) else error
 
 
 def _caused_by(error: BaseException | None, *types: type[Exception]) -> bool:

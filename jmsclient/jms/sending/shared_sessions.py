@@ -24,7 +24,7 @@ from jmsclient.errors import (
     SendError,
     TransactionRolledBackError,
 )
-from jmsclient.jms.sending.send_errors import is_permanent
+from jmsclient.jms.sending.send_errors import SendFailure, classify
 from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Transport
@@ -71,7 +71,7 @@ class PooledSession:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self.inner.keeps_waiting = self.inner.required_cache = self.inner.send_until = None
-        self._on_return(self, error is not None and not is_permanent(error))
+        self._on_return(self, error is not None and classify(error) is not SendFailure.PERMANENT)
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
         """Send the messages and commit them on this transacted session.

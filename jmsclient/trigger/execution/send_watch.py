@@ -14,7 +14,7 @@ from jmsclient.concurrency.standstill import Standstill, longest_standstill
 from jmsclient.destination import display_name
 from jmsclient.errors import ConnectionLostError, SendError
 from jmsclient.events import emit
-from jmsclient.jms.sending.send_errors import is_permanent
+from jmsclient.jms.sending.send_errors import SendFailure, classify
 
 STANDSTILL_TTL = 10.0
 """Seconds for which a destination counts as stalled after a failed send attempt.
@@ -58,7 +58,7 @@ class SendWatch:
         try:
             yield
         except BaseException as error:
-            if is_permanent(error) or (isinstance(error, SendError) and error.confirmed):
+            if classify(error) is SendFailure.PERMANENT or (isinstance(error, SendError) and error.confirmed):
                 self._end(address)
             else:
                 self._failed(address, wait, error)
