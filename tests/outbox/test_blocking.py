@@ -108,7 +108,7 @@ def test_relay_names_each_failing_message_once(outbox, database, database_url, b
 
     monkeypatch.setattr(EmbeddedSender, "send", fail)
     monkeypatch.setattr("jmsclient.outbox.relay.RETRY_INTERVAL", 0.01)
-    monkeypatch.setattr("jmsclient.outbox.relay.NEXT_WARNING_DELAY", 0.0)
+    monkeypatch.setattr("jmsclient.outbox.blockage.NEXT_WARNING_DELAY", 0.0)
     with database:
         for name in ("a", "X1", "X2", "b"):
             outbox.send("orders", name, connection=database, properties={"uuid": name})
@@ -133,7 +133,7 @@ def test_first_message_of_a_full_destination_is_named_only_after_a_long_wait(out
     with outbox.relay(broker) as relay:
         wait_until(lambda: "outbox_delayed" in [event.name for event in events])
         assert relay.send_standstill.cause == "cannot send to orders: full"
-        monkeypatch.setattr("jmsclient.outbox.relay.FULL_NAMING_DELAY", 0.0)
+        monkeypatch.setattr("jmsclient.outbox.blockage.FULL_NAMING_DELAY", 0.0)
         wait_until(lambda: any(uuid in event.text for event in events))
 
 
