@@ -24,15 +24,11 @@ LEASE = LEASE_TIMEOUT + 15.0
 LEASE_POLL_INTERVAL = 0.05
 
 
-class BlockingMessage(Refusal):
-    """A waiting message at the head of its queue. Change it only inside `set_aside`."""
-
-
-def blocking_messages(store: OutboxStore) -> list[BlockingMessage]:
-    """Return the first waiting message of each queue, with the other members of its commit group."""
+def blocking_messages(store: OutboxStore) -> list[Refusal]:
+    """Return each queue's first waiting message, with the rest of its commit group. Change them only inside `set_aside`."""
     queues = sorted(OutboxQueue(trigger, name) for trigger in store.triggers() for name in store.destinations(trigger))
     return [
-        BlockingMessage(store, RefusedMessage(queue, *row, UNCONFIRMED))
+        Refusal(store, RefusedMessage(queue, *row, UNCONFIRMED))
         for queue in queues
         for first_unit in commit_units(store.peek(queue))[:1]
         for row in first_unit
@@ -40,7 +36,7 @@ def blocking_messages(store: OutboxStore) -> list[BlockingMessage]:
 
 
 @contextmanager
-def set_aside(store: OutboxStore, messages: Iterable[BlockingMessage]) -> Iterator[None]:
+def set_aside(store: OutboxStore, messages: Iterable[Refusal]) -> Iterator[None]:
     """Mark the messages as refused, and keep the relays away from their queues while the block resolves them.
 
     Only a relay holds messages back, so no later message shares their repair.
@@ -49,7 +45,7 @@ def set_aside(store: OutboxStore, messages: Iterable[BlockingMessage]) -> Iterat
         RequestTimeoutError: A relay keeps sending from one of the queues. Nothing was changed.
         IllegalStateError: A message is no longer waiting. Nothing was changed.
     """
-    by_queue: dict[OutboxQueue, dict[int, BlockingMessage]] = {}
+    by_queue: dict[OutboxQueue, dict[int, Refusal]] = {}
     for message in messages:
         by_queue.setdefault(message.stored.queue, {})[message.stored.position] = message
     deadline = SYSTEM_CLOCK.deadline(LEASE_TIMEOUT)
