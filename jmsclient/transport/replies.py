@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
-from jmsclient.destination import Destination, Queue, display_name
+from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import Capabilities
@@ -35,10 +35,10 @@ class TemporaryQueueGoneError(InvalidDestinationError):
 
 def reply_destination(destination: Destination, capabilities: Capabilities) -> Destination:
     """Return the destination to which a reply is sent, with the mark if the backend reads it."""
+    if capabilities.marks_replies and type(destination) in (Queue, Topic):
+        return replace(destination, properties=(*destination.properties, _MARK))
     if type(destination) is not Queue:
         return destination
-    if capabilities.marks_replies:
-        return replace(destination, properties=(*destination.properties, _MARK))
     if capabilities.reply_rule == "ibm_mq" and destination.name.startswith(_IBM_MQ_DYNAMIC_PREFIXES):
         return replace(destination, properties=(*destination.properties, _IBM_MQ_MARK))
     return destination

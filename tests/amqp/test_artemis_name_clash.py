@@ -6,8 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from jmsclient import InvalidDestinationError, Topic, connect
+from jmsclient import Delivery, InvalidDestinationError, Message, Queue, Topic, Worker, connect
 from jmsclient.outbox import Outbox
+from tests.support.brokers.artemis import BLIND
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.rule("IF-26")]
@@ -44,3 +45,35 @@ def test_outbox_keeps_a_message_for_a_queue_with_a_topics_name(artemis_url, tmp_
         with subscriber, outbox.relay(connection):
             wait_until(lambda: any("not a queue but a topic" in event.text for event in events))
         assert outbox.backlog()
+
+
+@pytest.mark.parametrize("prefix", ["t", BLIND])
+@pytest.mark.parametrize("kind", [Queue, Topic])
+def test_reply_reaches_a_queue_or_topic_even_if_browsing_is_forbidden(artemis, prefix, kind):
+    name = prefix + secrets.token_hex(4)
+    worker = Worker(artemis.url, history=None)
+
+    @worker.trigger(f"requests.{name}")
+    def echo(message: Message, delivery: Delivery):
+        delivery.reply(message)
+
+    with connect(artemis.url) as connection, worker:
+        replies = connection.create_session().create_consumer(kind(name))
+        connection.send(f"requests.{name}", "tea", reply_to=Queue(name))
+        assert replies.receive(TIMEOUT).text == "tea"
+
+
+def test_reply_to_a_missing_queue_is_stored_if_browsing_is_forbidden(artemis):
+    name = BLIND + secrets.token_hex(4)
+    worker = Worker(artemis.url, history=None)
+
+    @worker.trigger(f"requests.{name}")
+    def echo(message: Message, delivery: Delivery):
+        delivery.reply(message)
+        delivery.send(f"replied.{name}", "")
+
+    with connect(artemis.url) as connection, connection.create_session() as session:
+        connection.send(f"requests.{name}", "tea", reply_to=name)
+        with worker:
+            assert session.create_consumer(f"replied.{name}").receive(TIMEOUT) is not None
+        assert session.create_consumer(name).receive(TIMEOUT).text == "tea"

@@ -190,3 +190,10 @@ def test_join_set_that_gains_a_member_before_the_claim_is_not_requeued(store, mo
         requeue(store, connection, send, None, parked, "ada")
     send.assert_not_called()
     assert [len(list(split_frames(left.envelope))) for left in store.scan_pending()] == [2]
+
+
+@pytest.mark.parametrize(("trigger", "header"), [("orders", "queue://orders"), ("queue://orders", "orders")])
+def test_optional_prefix_of_classic_names_the_same_queue(jmsclient, store, trigger, header):
+    """Over AMQP, 0.12.0 parked the messages of STOMP and OpenWire senders with that prefix."""
+    park(store, "tea", Queue(trigger).address, encode(content("tea", Queue(header).address)))
+    assert (jmsclient(*REQUEUE).returncode, waiting(Queue(trigger))) == (0, ["tea"])

@@ -71,6 +71,10 @@ class MessageCopy:
         if name in self._annotations or not only_if_present:
             self._annotations[name] = symbol(name), value
 
+    def remove_annotation(self, name: str) -> None:
+        """Remove an annotation if the message has it."""
+        self._annotations.pop(name, None)
+
     def set_properties(self, properties: Mapping[str, PropertyValue]) -> None:
         """Make `properties` the application properties.
 

@@ -84,6 +84,12 @@ def is_temporary(context: JvmContext, destination: Destination, target: Any) -> 
     return is_created or context.profile.is_temporary(context.api, target)
 
 
+def is_known_temporary(context: JvmContext, address: str) -> bool:
+    """Return whether this is a temporary destination whose Java object is remembered, so that `to_java` asks no broker for it."""
+    with _lock:
+        return address in context.own_temporaries or (context.vendor, address) in _temporaries
+
+
 def is_pattern(address: str, source: Any) -> bool:
     """Return whether a consumer's destination may stand for several. For a JNDI name, only the Java `source` shows that."""
     return not set("*#>+,").isdisjoint(unquote(address) + java_name(source))

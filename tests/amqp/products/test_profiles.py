@@ -131,3 +131,11 @@ def test_existing_queue_address_is_product_specific() -> None:
         )
         is None
     )
+
+
+@pytest.mark.parametrize(
+    ("address", "uri"),
+    [("queue://tags", "queue:///tags"), ("tags", "queue:///tags"), ("temp-queue://ID:1", "queue:///temp-queue://ID:1")],
+)
+def test_queue_on_classic_has_one_name(address, uri):
+    assert profiles.CLASSIC.address_format.uri(address, 0) == uri

@@ -22,6 +22,8 @@ Nothing with that prefix is created on first use. The user may only send, consum
 """
 UNBROWSABLE = f"{STRICT}unbrowsable."
 """A prefix with the same settings, under which that user may not browse."""
+BLIND = "blind."
+"""A prefix under which the first user may do everything except browse, and addresses are created on first use."""
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -47,6 +49,7 @@ _BROKER = """\
    <security-setting match="{inbox}">{senders}</security-setting>
    <security-setting match="{strict}#">{strict_permissions}</security-setting>
    <security-setting match="{unbrowsable}#">{unbrowsable_permissions}</security-setting>
+   <security-setting match="{blind}#">{blind_permissions}</security-setting>
    <security-setting match="DLQ">{dlq_permissions}</security-setting>
    <security-setting match="#">{permissions}</security-setting>
   </security-settings>
@@ -174,6 +177,8 @@ class Artemis(Broker):
             strict_permissions=_granted(permissions, APPLICATION, "send", "consume", "browse"),
             unbrowsable=UNBROWSABLE,
             unbrowsable_permissions=_granted(permissions, APPLICATION, "send", "consume"),
+            blind=BLIND,
+            blind_permissions="".join(f'<permission type="{name}" roles="amq"/>' for name in _PERMISSIONS if name != "browse"),
             dlq_permissions=_granted(permissions, APPLICATION, "send"),
         )
         self._write(etc / "broker.xml", settings)
