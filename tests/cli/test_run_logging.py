@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import json
+import logging
 import signal
 
 import pytest
+
+from jmsclient.cli.logs import CommandLogging
+from jmsclient.instrumentation import instruments
+from jmsclient.settings import LayeredSettings
 
 APP = """
 import contextlib, logging, logging.config, logging.handlers, sys
@@ -96,3 +101,16 @@ def test_records_that_go_to_loguru_are_printed_once(jmsclient, emit, logger):
     )
     output = run(jmsclient, at_import=code)
     assert (output.count("booking"), output.count("runs orders")) == (1, 1)
+
+
+@pytest.mark.parametrize(("level", "expected"), [(logging.WARNING, logging.INFO), (logging.ERROR, logging.ERROR)])
+def test_handler_of_opentelemetry_does_not_count_as_a_chosen_level(monkeypatch, level, expected):
+    """`tests/scenarios/tracers` tests the real launcher."""
+    root = logging.RootLogger(level)
+    root.addHandler(type("LoggingHandler", (logging.NullHandler,), {"__module__": "opentelemetry.sdk._logs"})())
+    with monkeypatch.context() as patch:
+        patch.setattr(logging, "root", root)
+        patch.setattr(logging, "lastResort", None)
+        patch.setattr(instruments, "log_context", False)
+        CommandLogging(LayeredSettings())
+    assert root.level == expected
