@@ -6,7 +6,7 @@ Rules: TR-55, TR-56.
 from __future__ import annotations
 
 import logging
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 
 from jmsclient.errors import (
     describe_error,
@@ -19,6 +19,11 @@ from jmsclient.trigger.decision import (
 )
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
+
+NOT_AWAITED_TEXT = (
+    "could not be resolved: the resolver returned a coroutine that never ran; bind an async resolver's arguments with "
+    "functools.partial instead of a lambda, or declare its wrapper `async def` and await the result there"
+)
 
 
 def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
@@ -36,8 +41,10 @@ def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision:
     if call.error is not None:
         text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
         return report_failure("resolver_failed", text, call.error)
-    if isinstance(call.result, Coroutine):
-        call.result.close()  # a plain resolver returned a coroutine, which will never be awaited
+    if isinstance(call.result, Awaitable):
+        if isinstance(call.result, Coroutine):
+            call.result.close()  # avoids Python's "never awaited" warning
+        return report_failure("resolver_failed", NOT_AWAITED_TEXT)
     status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
     try:
         decision = pending_decision.after_resolver(status)
