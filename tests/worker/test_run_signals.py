@@ -211,3 +211,37 @@ def test_sigterm_names_the_threads_that_keep_the_process_alive(signalled, caplog
             worker.run()
         done.set()
     assert [name for name in ("idle-pool", "busy-pool", "rates", "daemonic") if name in caplog.text] == ["busy-pool", "rates"]
+
+
+def like_ddtrace(old_signal):
+    """Return a handler that resembles ddtrace's. `tests/scenarios/tracers` tests the real one."""
+
+    def wrap_signals(*_):
+        raise AssertionError(f"this would shut the tracer down, and then call {old_signal}")
+
+    wrap_signals.__module__ = "ddtrace.internal.utils.signals"
+    return wrap_signals
+
+
+class OpaqueHandler:
+    """A handler of another version of ddtrace, which has no closure."""
+
+    __module__ = "ddtrace.signals"
+
+    def __call__(self, *_):
+        raise AssertionError("this would end the process")
+
+
+@pytest.mark.parametrize("handler", [like_ddtrace(None), like_ddtrace(like_ddtrace(signal.SIG_DFL)), OpaqueHandler()])
+def test_handler_of_ddtrace_is_replaced_during_the_run(signalled, handler):
+    worker, finished = signalled(signal.SIGTERM)
+    signal.signal(signal.SIGTERM, handler)
+    with pytest.raises(SystemExit, match="0"):
+        worker.run()
+    assert (finished, signal.getsignal(signal.SIGTERM)) == ([True], handler)
+
+
+def test_handler_that_ddtrace_has_wrapped_still_runs(signalled):
+    (worker, finished), received = signalled(signal.SIGTERM), []
+    signal.signal(signal.SIGTERM, like_ddtrace(like_ddtrace(lambda number, _: received.append(number))))
+    assert (worker.run().clean, finished, received) == (True, [True], [signal.SIGTERM])
