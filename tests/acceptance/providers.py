@@ -6,6 +6,7 @@ from pathlib import Path
 
 from jmsclient import connect
 from jmsclient.history import open_history
+from tests.acceptance.scenes.sending import NO_SCHEDULER
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
 from tests.support.brokers.artemis import STRICT, Artemis
@@ -18,10 +19,11 @@ from tests.support.brokers.launching import compiled
 from tests.support.brokers.rabbitmq import RabbitMQ
 from tests.support.brokers.rabbitmq4 import RabbitMQ4
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.brokers.shipped import ShippedArtemis, ShippedClassic
 from tests.support.brokers.wildfly import WildFly
 from tests.support.servers.redis import RedisServer
 
-AMQP_BROKERS = (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ4, RabbitMQ42)
+AMQP_BROKERS = (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ4, RabbitMQ42, ShippedArtemis, ShippedClassic)
 JAVA_CLIENTS = (ArtemisCore, ArtemisCluster, ClassicOpenWire, OpenMq, WildFly, QpidJms)
 SERVERS = {kind.name: kind for kind in (*AMQP_BROKERS, *JAVA_CLIENTS)}
 STAND_INS = ("ibm_mq", "weblogic")
@@ -45,6 +47,8 @@ _SPECIAL_QUEUES = {
     ArtemisCore.name: _ON_ARTEMIS | _THROUGH_CORE,
     ArtemisCluster.name: _ON_ARTEMIS | _THROUGH_CORE,
     Classic.name: _ON_CLASSIC,
+    ShippedArtemis.name: {"expiry": "ExpiryQueue"},
+    ShippedClassic.name: _ON_CLASSIC,
     ClassicOpenWire.name: _ON_CLASSIC | {"exclusive": "q.exclusive?vendor.consumer.exclusive=true", "small": "q.small"},
     "ibm_mq": {"forbidden": _FORBIDDEN},
     **dict.fromkeys(RESTRICTED, _ON_ARTEMIS),
@@ -68,6 +72,8 @@ EXCEPTIONS = {
         Artemis.name,
         QpidJms.name,
         "strict_amqp",
+        ShippedArtemis.name,
+        ShippedClassic.name,
     ),
     "needs a redelivery delay of 0 for the order; no message was lost": RESTRICTED,
     "needs a redelivery delay of 0": RESTRICTED,  # each return would wait for it
@@ -79,7 +85,10 @@ EXCEPTIONS = {
     "needs TOPIC": STAND_INS,  # they imitate only queues
     "needs a Java client": ("embedded", *_RABBITMQ),  # Qpid JMS does not use RabbitMQ's addresses
     "needs transactions": _RABBITMQ,  # RabbitMQ has none over AMQP 1.0
-    "needs queue depth": (RabbitMQ.name, Classic.name),  # neither offers administration over AMQP
+    "needs queue depth": (RabbitMQ.name, Classic.name, ShippedClassic.name),  # neither offers administration over AMQP
+    "needs delayed delivery": (BrokerJ.name, *_RABBITMQ),
+    "needs a broker that refuses a send to a deleted queue": (ShippedArtemis.name,),  # it creates the queue again
+    NO_SCHEDULER: (ShippedClassic.name,),
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
@@ -93,6 +102,7 @@ EXCEPTIONS = {
 }
 """The providers on which a scene may be not applicable, or may end in a fallback, by reason."""
 
+_WITH_QPID_JMS = (Artemis, BrokerJ, Classic, ShippedArtemis, ShippedClassic)
 _QUEUES = ("q.source", "q.output", "q.failed")
 _QUICK_START = {"JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1"}
 
@@ -138,7 +148,7 @@ def _server_target(server):
         url=server.url,
         queues=queues,
         topic=topic,
-        java_url=_qpid_jms_url(server) if type(server) in (Artemis, BrokerJ, Classic) else None,
+        java_url=_qpid_jms_url(server) if type(server) in _WITH_QPID_JMS else None,
         special_queues=_SPECIAL_QUEUES.get(server.name, {}),
         environment=_QUICK_START,
     )

@@ -4,6 +4,7 @@ A test fails if it leaves out a line of a shell block. The container example is 
 """
 
 import re
+import runpy
 import signal
 from contextlib import closing, contextmanager
 from uuid import uuid4
@@ -15,6 +16,7 @@ from jmsclient import connect
 from jmsclient.history import open_history
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore
+from tests.support.brokers.other_clients import StompProgram, run_proton
 from tests.support.docs import ROOT, block_of, blocks
 from tests.support.environment import free_port, needs_lua
 from tests.support.history import postgresql  # noqa: F401
@@ -197,12 +199,35 @@ def test_bridge(follow, tmp_path):
 
 
 @pytest.mark.full
-def test_from_stomp(follow, broker):
-    with connect(broker.amqp_url) as connection, follow("examples/from_stomp", {"localhost:5672": broker.address}) as shell:
-        connection.send("stock", {"article": "tea", "left": 2}, properties={"region": "EU"})
-        shell.run("cd", "pip install")
-        worker = shell.start("jmsclient run")
-        assert connection.create_session().create_consumer("reorders").receive_body(str, TIMEOUT) == "tea", worker.text()
+def test_from_stomp(follow, shipped_classic, shipped_artemis):
+    addresses = {
+        "openwire://app:secret@localhost:61616": shipped_classic.java_url.partition("?")[0],
+        "amqp://app:secret@localhost:5672": shipped_artemis.url,
+    }
+    with follow("examples/from_stomp", addresses) as shell:
+        shell.run("cd", "pip install", "jmsclient jars")
+        for shipped, command in ((shipped_classic, "jmsclient run stock"), (shipped_artemis, "jmsclient run artemis_stock")):
+            with closing(StompProgram(shipped)) as stomp:
+                stomp.subscribe("/queue/reorders")
+                worker = shell.start(command)
+                worker.wait_for("' runs ")
+                for article, left, region in (("rice", 2, "US"), ("salt", 30, "EU"), ("tea", 2, "EU")):
+                    stomp.send("/queue/stock", {"article": article, "left": left}, region=region)
+                assert stomp.receive() == "tea"
+                stop(worker)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["shipped_classic", "shipped_artemis"])
+def test_from_proton(request, name):
+    shipped = request.getfixturevalue(name)
+    drain = runpy.run_path(str(ROOT / "examples/from_proton/readings.py"))["drain"]
+    drain(shipped.url, pytest.fail, timeout=0)  # creates the queue
+    run_proton(shipped, "sender = connection.create_sender('readings')\nfor body in 'ab': sender.send(Message(body=body))")
+    with connect(shipped.url) as connection:
+        drain(shipped.url, lambda reading: connection.send("stored", reading))
+    reader = "stored = connection.create_receiver('stored')\nfor _ in 'ab': print(stored.receive().body)"
+    assert run_proton(shipped, reader) == ["a", "b"]
 
 
 @pytest.mark.full

@@ -1,12 +1,16 @@
-"""Sends from a handler: refused ones, transactions and the outbox."""
+"""Sends from a handler: refused ones, transactions, the outbox and delays."""
 
 import sqlite3
+import time
 from contextlib import closing
 
 from jmsclient import Delivery, JmsClientError, Session, Worker
 from jmsclient.outbox import Outbox
 from tests.acceptance.catalogue import also_transacted, scene
 from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_until
+
+DELAY = 2.0
+NO_SCHEDULER = 'a delayed message arrives early, because the scheduler of ActiveMQ Classic is off; set schedulerSupport="true"'
 
 
 def refusing_queue(stage):
@@ -113,3 +117,19 @@ def outbox_relays_committed_messages_in_order(stage):
             finish()
         with Worker(stage.url, name=stage.namespace, history=None, outbox=outbox):
             expect("output", stage.texts(stage.output, 2), ["ordered", "paid"])
+
+
+@scene
+def delayed_message_waits(stage):
+    stage.require("delayed_delivery")
+    with stage.connection.create_session() as session:
+        consumer = session.create_consumer(stage.output)
+        sent_at = time.monotonic()
+        stage.send("reminder", to=stage.output, delivery_delay=DELAY)
+        message = consumer.receive(DELAY + TIMEOUT)
+        waited = time.monotonic() - sent_at
+    expect("delayed message", message and message.text, "reminder")
+    if waited >= DELAY / 2:  # a Java client may compute the delivery time with its own clock
+        return None
+    assert stage.connection.metadata.provider_name == "ActiveMQ", f"a delay of {DELAY:g} s took only {waited:.1f} s"
+    return NO_SCHEDULER

@@ -18,10 +18,11 @@ from tests.support.brokers.launching import Broker, NotAvailable
 from tests.support.brokers.rabbitmq import RabbitMQ
 from tests.support.brokers.rabbitmq4 import RabbitMQ4
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
+from tests.support.brokers.shipped import ShippedArtemis, ShippedClassic
 
 __all__ = [
     "artemis", "artemis_url", "broker_j", "broker_j_url", "classic", "classic_url", "rabbitmq", "rabbitmq4", "rabbitmq4_url",
-    "rabbitmq42", "rabbitmq42_url", "rabbitmq_url",
+    "rabbitmq42", "rabbitmq42_url", "rabbitmq_url", "shipped_artemis", "shipped_classic",
 ]  # fmt: skip
 REQUIRE_REAL = "JMSCLIENT_REQUIRE_REAL"
 
@@ -76,6 +77,18 @@ def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
 def rabbitmq42(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
     """A single RabbitMQ 4.2 node without plugins for this test run."""
     yield from started(RabbitMQ42, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def shipped_artemis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+    """An ActiveMQ Artemis broker with its maker's settings, for this test run."""
+    yield from started(ShippedArtemis, tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def shipped_classic(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+    """An ActiveMQ Classic broker with its maker's settings, for this test run."""
+    yield from started(ShippedClassic, tmp_path_factory)
 
 
 def url_of(name: str, request: pytest.FixtureRequest) -> str:
