@@ -86,9 +86,9 @@ EXCEPTIONS = {
     "needs a Java client": ("embedded", *_RABBITMQ),  # Qpid JMS does not use RabbitMQ's addresses
     "needs transactions": _RABBITMQ,  # RabbitMQ has none over AMQP 1.0
     "needs queue depth": (RabbitMQ.name, Classic.name, ShippedClassic.name),  # neither offers administration over AMQP
-    "needs delayed delivery": (BrokerJ.name, *_RABBITMQ),
+    "needs delayed delivery": (BrokerJ.name, *_RABBITMQ, "ibm_mq"),
     "needs a broker that refuses a send to a deleted queue": (ShippedArtemis.name,),  # it creates the queue again
-    NO_SCHEDULER: (ShippedClassic.name,),
+    NO_SCHEDULER: (ShippedClassic.name, "weblogic"),  # that stand-in is built on Classic
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue

@@ -4,7 +4,7 @@ import sqlite3
 import time
 from contextlib import closing
 
-from jmsclient import Delivery, JmsClientError, Session, Worker
+from jmsclient import Delivery, JmsClientError, Session, UnsupportedFeatureError, Worker
 from jmsclient.outbox import Outbox
 from tests.acceptance.catalogue import also_transacted, scene
 from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_until
@@ -121,15 +121,19 @@ def outbox_relays_committed_messages_in_order(stage):
 
 @scene
 def delayed_message_waits(stage):
-    stage.require("delayed_delivery")
     with stage.connection.create_session() as session:
         consumer = session.create_consumer(stage.output)
         sent_at = time.monotonic()
-        stage.send("reminder", to=stage.output, delivery_delay=DELAY)
+        try:
+            stage.send("reminder", to=stage.output, delivery_delay=DELAY)
+        except UnsupportedFeatureError as error:
+            raise NotApplicable("delayed delivery") from error
         message = consumer.receive(DELAY + TIMEOUT)
         waited = time.monotonic() - sent_at
     expect("delayed message", message and message.text, "reminder")
     if waited >= DELAY / 2:  # a Java client may compute the delivery time with its own clock
         return None
-    assert stage.connection.metadata.provider_name == "ActiveMQ", f"a delay of {DELAY:g} s took only {waited:.1f} s"
+    metadata = stage.connection.metadata
+    is_classic = metadata.provider_name == "ActiveMQ" and not metadata.provider_version.startswith("2.")  # that is Artemis
+    assert is_classic, f"a delay of {DELAY:g} s took only {waited:.1f} s"
     return NO_SCHEDULER
