@@ -249,6 +249,7 @@ class TransactedReceiver(PollingReceiver):
     def _drop_consumer(self, successor: Any = None) -> None:
         consumer, self.consumer = self.consumer, successor
         if consumer is not None and consumer is not successor:
+            self._slot.await_answers()
             self._context.close_consumer(consumer)
 
     def _detach(self) -> None:

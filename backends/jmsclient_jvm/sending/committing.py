@@ -1,4 +1,4 @@
-"""The sender of a session that is not transacted. It commits its sends, because only a commit confirms them on every provider.
+"""The sender of a session that is not transacted. It commits its sends, because a client may not wait for the broker otherwise.
 
 A call has one commit, unless the destination blocks or refuses that many messages. The attempt is then rolled back, and the
 messages go out in smaller parts.
@@ -15,8 +15,9 @@ from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeou
 from jmsclient.message import PlainContent
 from jmsclient.message.commit_groups import divide_single_group, group_end
 from jmsclient.transport.contract import Receipt
+from jmsclient.transport.replies import concerns_temporary, note_temporary
 from jmsclient.transport.sender import DuplicateIdError
-from jmsclient_jvm.errors import SendRefusedAtCommitError
+from jmsclient_jvm.errors import SendRefusedAtCommitError, SendRejectedError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
 from jmsclient_jvm.sending.base import BLOCKED_AFTER, CHECK_INTERVAL, JvmSender
 from jmsclient_jvm.sending.duplicates import before_repeated_id, log_drop, record_commit
@@ -41,10 +42,17 @@ class CommittingSender(JvmSender):
         receipts: list[Receipt] = []
         attempt = None
         waiting_since = time.monotonic()
+        rejection, end = None, len(messages)
         try:
-            while len(receipts) < len(messages):
-                attempt = self._begin(messages[len(receipts) :])
-                if attempt and (part := (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))):
+            while len(receipts) < end:
+                attempt = self._begin(messages[len(receipts) : end])
+                try:
+                    part = attempt and (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))
+                except SendRejectedError as error:  # send the messages before the rejected one again
+                    assert attempt is not None
+                    rejection, end = error, len(receipts) + attempt.count_before(error.message_id)
+                    continue
+                if part:
                     receipts += part
                     deadline = self._deadline(room_deadline, confirm_timeout)
                     waiting_since = time.monotonic()
@@ -52,7 +60,7 @@ class CommittingSender(JvmSender):
                     clock = self._context.clock
                     yield from as_steps(SignalSafeFuture(clock).wait_until, clock.deadline(RETRY_INTERVAL))
                 attempt = None
-                if len(receipts) < len(messages) and (self._gives_up(deadline, waiting_since) or (receipts and self._is_late)):
+                if len(receipts) < end and (self._gives_up(deadline, waiting_since) or (receipts and self._is_late)):
                     raise self._full_error()
         except JmsClientError as error:
             in_commit = attempt.messages if attempt and attempt.state is COMMITTING else ()
@@ -60,7 +68,17 @@ class CommittingSender(JvmSender):
             if isinstance(failure, SendError) and failure.in_doubt:
                 record_commit(self._destination, in_commit, is_confirmed=False)
             raise failure from failure.__cause__
+        if rejection is not None:
+            raise self._rejection(rejection, messages, receipts)
         return receipts
+
+    def _rejection(self, error: SendRejectedError, messages: Sequence[PlainContent], receipts: Sequence[Receipt]) -> SendError:
+        """Return the error for a rejection of the first unsent message. As over AMQP, it has no cause."""
+        unsent = [content.message_id or "" for content in messages[len(receipts) :]]
+        failure = SendError(f"{self._name}: {error}", [receipt.message_id for receipt in receipts], unsent=unsent)
+        if concerns_temporary(error):
+            note_temporary(failure)
+        return failure
 
     @property
     def _is_late(self) -> bool:
@@ -113,6 +131,8 @@ class CommittingSender(JvmSender):
                 return []
             log_drop(self._destination, attempt.messages[0])
             return attempt.receipts
+        except SendRejectedError:
+            raise
         except BaseException as error:
             if attempt.state is LEFT:
                 raise

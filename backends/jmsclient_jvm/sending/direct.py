@@ -88,8 +88,10 @@ class DirectSender(JvmSender):
                 progress.mark_attempted(count)
                 had_sends = work.has_sends
                 try:
-                    progress.receipts.append(producer.apply_headers(content, *send()))
+                    sent = send()
                 except jpype.JException as exception:
                     # A refused send needs no rollback, which would redeliver a received message that is about to be dead-lettered.
                     work.has_sends = had_sends or not isinstance(self._context.translate(exception), _REFUSALS)
                     raise
+                producer.check_late_reply()
+                progress.receipts.append(producer.apply_headers(content, *sent))

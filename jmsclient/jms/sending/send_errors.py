@@ -33,7 +33,7 @@ class SendFailure(Enum):
     FULL = auto()
     """The destination is full, or the broker has rolled back because it is full or paused."""
     REJECTED = auto()
-    """The broker turned single messages down over AMQP without a known reason, or a queue filled up during the send."""
+    """The broker turned single messages down without a known reason, or a queue filled up during a send over AMQP."""
     ROLLED_BACK = auto()
     """The broker chose to roll the transaction back, without a known reason."""
     UNKNOWN = auto()
@@ -72,6 +72,11 @@ def is_outage(error: BaseException) -> bool:
     if isinstance(error, SendError):
         return bool(error.in_doubt) or isinstance(error.__cause__, ConnectionLostError)
     return isinstance(error, ConnectionLostError | RequestTimeoutError)
+
+
+def ends_at_rejection(error: BaseException) -> bool:
+    """Return whether the broker rejected the first unsent message, for a backend with `refusal_ends_send`."""
+    return isinstance(error, SendError) and bool(error.unsent) and classify(error) is SendFailure.REJECTED
 
 
 def is_rollback_by_broker(error: BaseException | None) -> bool:

@@ -36,6 +36,7 @@ class Proxy:
         self._swallows: set[Direction] = set()
         self._bytes_per_second: float | None = None
         self._pairs: list[tuple[socket.socket, socket.socket]] = []
+        self._half_open: set[socket.socket] = set()
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
         self._stopped = threading.Event()
@@ -57,6 +58,15 @@ class Proxy:
             for sock in pair:
                 with contextlib.suppress(OSError):
                     sock.shutdown(socket.SHUT_RDWR)
+
+    def cut_clients(self) -> None:
+        """End every connection without telling the broker, as a firewall that forgets its connections does."""
+        with self._lock:
+            self._half_open.update(broker for _, broker in self._pairs)
+            clients = [client for client, _ in self._pairs]
+        for client in clients:
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
 
     def heal(self) -> None:
         """Cut the existing connections and forward new connections normally."""
@@ -110,7 +120,7 @@ class Proxy:
                     self.swallowed[direction] += len(data) if swallow else 0
                 if not swallow:
                     target.sendall(data)
-        for sock in (source, target):
+        for sock in {source, target} - self._half_open:
             with contextlib.suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
         source.close()
