@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 import jpype
@@ -57,6 +58,7 @@ class SessionSource(Protocol):
     receive_mode: int
 
     def create_session(self, mode: int) -> Any: ...
+    def create_answered_session(self, mode: int) -> Any: ...
     def translate(self, error: Exception, default: type[JmsClientError] = ...) -> JmsClientError: ...
     def check(self) -> None: ...
 
@@ -93,7 +95,7 @@ class SessionSupply:
         """Whether a consumer is waiting for an extra session. Does not call Java."""
         return time.monotonic() < self._contended_until
 
-    def open(self, mode: int, *, is_for_receiving: bool = False) -> Any:
+    def open(self, mode: int, *, is_for_receiving: bool = False, is_answered: bool = False) -> Any:
         """Open a session that a sender or consumer requires, closing an extra session if necessary.
 
         For a consumer, the reserve session is closed to make room only as a last resort. Handlers may need that room to send,
@@ -102,11 +104,12 @@ class SessionSupply:
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
         deadline = time.monotonic() + WAIT_TIMEOUT
         is_freeing_capacity = True
+        create = partial(self._context.create_answered_session if is_answered else self._context.create_session, mode)
         try:
             while True:
                 keeps_reserve = time.monotonic() < reserved_until
                 try:
-                    session = self._create_beside_reserve(mode) if keeps_reserve else self._context.create_session(mode)
+                    session = self._create_beside_reserve(create) if keeps_reserve else create()
                     if session is not None:
                         return session
                 except jpype.JException as error:
@@ -123,22 +126,23 @@ class SessionSupply:
         finally:
             self._waiting.pop(threading.get_ident(), None)
 
-    def _create_beside_reserve(self, mode: int) -> Any:
+    def _create_beside_reserve(self, create: Callable[[], Any]) -> Any:
         """Create a session without closing the reserve session. Return None while a sender is waiting for a session."""
         with self._lock:
             if False in self._waiting.copy().values():
                 return None
             if self._extras:
                 self._fill_reserve()
-                return self._context.create_session(mode)
-        return self._context.create_session(mode)
+                return create()
+        return create()
 
-    def open_extra(self, holder: Shrink, *, is_needed: bool = True) -> Any:
+    def open_extra(self, holder: Shrink, *, is_needed: bool = True, is_answered: bool = False) -> Any:
         """Open an extra session for receiving, or return None at the limit. Call `extra_closed` after closing the session.
 
         `is_needed` is False if every handler can be kept busy without the session. Its refusal then has no consequences.
         """
-        if (session := self._open_extra(holder, is_needed)) is None and is_needed:
+        create = self._context.create_answered_session if is_answered else self._context.create_session
+        if (session := self._open_extra(create, holder, is_needed)) is None and is_needed:
             self._contended_until = time.monotonic() + 2 * SHARE_INTERVAL
             self._request_shrink()
         return session
@@ -151,13 +155,13 @@ class SessionSupply:
             shrink()
         return bool(holders)
 
-    def _open_extra(self, holder: Shrink, is_needed: bool) -> Any:
+    def _open_extra(self, create: Callable[[int], Any], holder: Shrink, is_needed: bool) -> Any:
         with self._lock:
             if self._waiting or (time.monotonic() < self._retry_at and not self._has_capacity):
                 return None
             try:
                 self._fill_reserve()
-                session = self._context.create_session(self._context.receive_mode)
+                session = create(self._context.receive_mode)
             except jpype.JException as error:
                 self._on_refusal(error, is_needed)
                 return None

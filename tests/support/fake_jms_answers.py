@@ -31,7 +31,7 @@ class AnsweringBroker(FakeBroker):
             return default(str(translated)) if isinstance(error, JavaError) and type(translated) is JmsClientError else translated
 
         context.answer_milliseconds, context.endpoint, context.translate = 30_000, "the broker", translate_with_default
-        context.create_session = lambda *_: AnsweredSession(context.connection)
+        context.create_answered_session = lambda *_: AnsweredSession(context.connection)
         return context
 
 
