@@ -31,8 +31,6 @@ class SendAnswers:
     """Construct it before the transaction's first send, and use it on the slot's executor."""
 
     def __init__(self, context: JvmContext, session: Any) -> None:
-        self.sent = 0
-        """The number of messages whose `send` has returned."""
         self._context = context
         self._java = jpype.JClass("jmsclient.SendAnswers")(session)
         self._last_id: str | None = None
@@ -48,7 +46,6 @@ class SendAnswers:
 
     def expect(self, messages: Sequence[SentHeaders]) -> None:
         """Record messages whose `send` has returned."""
-        self.sent += len(messages)
         self._last_id, self._has_waited = messages[-1].message_id, False
 
     def wait(self) -> None:

@@ -26,3 +26,9 @@ def test_reply_that_an_amqp_worker_stored_sets_only_its_vendor_properties(monkey
     stored = reply_destination(Queue("replies", properties=(("CCSID", "37"),)), SimpleNamespace(marks_replies=True))
     generic.GenericProfile().java_destination(SimpleNamespace(createQueue=str), None, stored, takes=False)
     assert names == ["CCSID"]
+
+
+def test_qpid_jms_confirms_each_send():
+    values = []
+    generic.GenericProfile().configure(SimpleNamespace(setForceSyncSend=values.append))
+    assert values == [True]

@@ -4,7 +4,7 @@ import pytest
 
 from jmsclient.errors import ConnectionLostError, IllegalStateError, MessageTooLargeError
 from jmsclient.testing import ManualClock
-from jmsclient_jvm.errors import AddressMissingError, standard_error
+from jmsclient_jvm.errors import AddressMissingError, CreationDeniedError, standard_error
 from jmsclient_jvm.refusals import REFUSAL_SECONDS, SendRefusals
 
 
@@ -30,3 +30,9 @@ def test_refused_client_id_is_retried_like_an_outage_and_is_still_an_illegal_sta
 def test_only_the_size_error_of_the_artemis_journal_means_too_large(code, is_too_large):
     error = standard_error(type("jakarta.jms.JMSException", (), {"getCause": lambda _: None})(), code)
     assert isinstance(error, MessageTooLargeError) == is_too_large
+
+
+def test_missing_permission_to_create_has_its_own_class():
+    exception = type("jakarta.jms.JMSSecurityException", (), {"getCause": lambda _: None})()
+    error = standard_error(exception, "AMQ229032: User: app does not have permission='CREATE_ADDRESS' on address replies")
+    assert isinstance(error, CreationDeniedError)

@@ -7,7 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import Queue
-from jmsclient.errors import ConfigurationError, ConnectionLostError, SendError, TransactionRolledBackError
+from jmsclient.errors import (
+    ConfigurationError,
+    ConnectionLostError,
+    JmsClientError,
+    SendError,
+    TransactionInDoubtError,
+    TransactionRolledBackError,
+)
 from jmsclient.jms.sending.send_errors import SendFailure, classify
 from jmsclient.message.commit_groups import GroupedContent
 from jmsclient.outbox.records import to_record
@@ -17,7 +24,7 @@ from jmsclient.transport.replies import TemporaryQueueGoneError, concerns_tempor
 from jmsclient.trigger.execution.send_queue import REFUSAL_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError
 from jmsclient_jvm.sending import producer
-from tests.support.fake_jms_answers import AnsweringBroker
+from tests.support.fake_jms_answers import AnsweringBroker, FakeAnswers
 from tests.support.fake_jms_sends import OUT, line
 from tests.support.timeline import Timeline
 
@@ -91,11 +98,27 @@ def test_transaction_with_a_refused_send_commits_nothing(broker, transaction, te
     send(sender, texts)
     with pytest.raises(TransactionRolledBackError):
         transaction.commit(None)
-    assert broker.commits == (texts == "bad" and not transaction.slot.is_for_receiving)  # a lone send's commit is empty
+    assert broker.commits == 0
     send(sender, "later")
     transaction.commit(None)
     assert broker.arrived == ["later"]
     assert (transaction.slot.session is java_session) == transaction.slot.is_for_receiving
+
+
+def test_refused_message_with_a_duplicate_id_gets_no_commit_that_would_store_its_id(broker):
+    with pytest.raises(ConfigurationError):
+        send(opened(broker), [line("gone", duplicate_id="17")])
+    assert broker.commits == 0
+
+
+def test_unconfirmed_commit_is_in_doubt_also_after_a_refusal(broker, transaction):
+    send(transaction.open_sender(OUT, None), "bad")
+    with pytest.raises(TransactionRolledBackError):
+        transaction.commit(None)
+    transaction.slot.executor.submit(lambda: transaction.slot.session).wait(None)
+    broker.commit_faults = ["after"]
+    with pytest.raises(TransactionInDoubtError):
+        transaction.commit(None)
 
 
 def test_rollback_without_a_refusal_keeps_the_session(broker, transaction):
@@ -194,3 +217,26 @@ def test_outbox_rows_wait_only_for_a_rejected_row_of_their_own_key(broker):
     rows = [(number, *to_record(OUT, line(text), key)[1:3]) for number, (text, key) in enumerate(keys.items())]
     result = BatchSender(SimpleNamespace(connections=connection, sessions=sessions), broker.timeline).send(OUT.route, rows)
     assert (broker.arrived, result.sent, result.refused) == (["a", "b", "c"], [0, 2, 5], {})
+
+
+def test_lone_send_whose_answer_is_abandoned_is_not_confirmed(broker, monkeypatch):
+    sender = opened(broker)
+    monkeypatch.setattr(FakeAnswers, "isAbandoned", True)
+    with pytest.raises(ConnectionLostError, match="did not answer"):
+        send(sender, "a")
+    assert broker.commits == 0
+
+
+def test_connection_that_is_lost_after_the_answers_gets_no_commit(broker, transaction, monkeypatch):
+    slot = transaction.slot
+    confirm_sends = slot.confirm_sends
+
+    def confirm_and_lose():
+        confirm_sends()
+        slot.context.failure = "lost"
+
+    send(transaction.open_sender(OUT, None), "a b")
+    monkeypatch.setattr(slot, "confirm_sends", confirm_and_lose)
+    with pytest.raises(JmsClientError):
+        transaction.commit(None)
+    assert broker.commits == 0

@@ -170,6 +170,17 @@ def test_transacted_batch_fails_together_and_logs_that(shop, picky, caplog):
     assert (shop.count(picky), shop.count(shop.orders) + shop.count(shop.failed)) == (0, 1)
 
 
+def test_message_with_a_duplicate_id_arrives_once_its_deleted_queue_is_back(shop):
+    with connect(shop.url) as connection:
+        producer = connection.create_session().create_producer(shop.invoices)
+        shop.command("delete", shop.invoices)
+        with pytest.raises(JmsClientError):
+            producer.send("invoice", properties={"_AMQ_DUPL_ID": "17"})
+        shop.command("create", shop.invoices)
+        producer.send("invoice", properties={"_AMQ_DUPL_ID": "17"})
+    assert shop.count(shop.invoices) == 1
+
+
 def test_blocked_queue_delays_a_send_without_failing_it(shop):
     shop.command("block", shop.invoices)
     bodies, taken = [f"{number:03}" + "x" * 10_000 for number in range(30)], []
