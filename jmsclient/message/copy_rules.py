@@ -101,6 +101,11 @@ def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:
     return {name: value for name, value in entries.items() if not is_transit_metadata(name)}
 
 
+def is_same_address(one: str, other: str) -> bool:
+    """Compare two addresses without ActiveMQ Classic's optional `queue://`, which a trigger or a parked message may have."""
+    return one.replace("queue:///queue://", "queue:///", 1) == other.replace("queue:///queue://", "queue:///", 1)
+
+
 def kept_by_forward(
     properties: Mapping[str, PropertyValue], message_id: str | None, sent_to: str | None
 ) -> dict[str, PropertyValue]:
@@ -109,7 +114,10 @@ def kept_by_forward(
     A dead letter keeps the properties that record its failure, unless it was received from its original destination again. So an
     application can archive or requeue a dead letter by forwarding it (TR-70).
     """
-    is_dead_letter = properties[ORIGINAL_DESTINATION] != sent_to if ORIGINAL_DESTINATION in properties else FAILED_RUN in properties
+    if ORIGINAL_DESTINATION in properties:
+        is_dead_letter = not is_same_address(str(properties[ORIGINAL_DESTINATION]), sent_to or "")
+    else:
+        is_dead_letter = FAILED_RUN in properties
     kept = {
         name: value
         for name, value in kept_by_copy(properties).items()

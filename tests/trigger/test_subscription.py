@@ -11,6 +11,8 @@ from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.supervisor.plan import distribute_triggers
 from jmsclient.testing.scripted import ScriptedBackend
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.trigger.subscription import log_subscriptions
 from tests.support.waiting import wait_until
 
 ORDERS, PAYMENTS = "topic:///orders", "topic:///payments"
@@ -282,3 +284,9 @@ def test_crash_everywhere_finds_a_repeated_effect_in_a_subscription(jms):
 
     with pytest.raises(AssertionError, match="fails the check"):
         jms.crash_everywhere(worker, [(ORDERS, "1")], check=check, prepare=handled.clear)
+
+
+def test_trigger_without_a_durable_history_warns_if_the_broker_drops_its_backlog(jms, caplog):
+    jms.run(worker := service([], worker=Worker(history="memory:")))
+    log_subscriptions(worker.triggers[ORDERS].declaration, Capabilities(topic_backlog_limit=1000))
+    assert sum("drops messages without notice once 1,000 wait" in text for text in warnings_of(caplog)) == 1
