@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import logging
 import signal
+import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -114,3 +116,17 @@ def test_handler_of_opentelemetry_does_not_count_as_a_chosen_level(monkeypatch, 
         patch.setattr(instruments, "log_context", False)
         CommandLogging(LayeredSettings())
     assert root.level == expected
+
+
+def test_level_of_django_wins_beside_the_handler_of_opentelemetry(monkeypatch):
+    root = logging.RootLogger(logging.WARNING)
+    root.addHandler(type("LoggingHandler", (logging.NullHandler,), {"__module__": "opentelemetry.sdk._logs"})())
+    django = SimpleNamespace(settings=SimpleNamespace(configured=True, LOGGING={"root": {"level": "WARNING"}}))
+    settings = LayeredSettings()
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "django.conf", django)
+        patch.setattr(logging, "root", root)
+        patch.setattr(logging, "lastResort", None)
+        patch.setattr(instruments, "log_context", False)
+        CommandLogging(settings)
+    assert root.level == logging.WARNING

@@ -32,9 +32,9 @@ def _default_handlers():
 def signalled(monkeypatch):
     """Return a function that builds a worker which gets a signal while a handler runs, and the list of finished calls."""
 
-    def build(number):
+    def build(number, **settings):
         url, began, finished = f"embedded:{uuid4().hex}", threading.Event(), []
-        worker = Worker(url, history="memory:")
+        worker = Worker(url, history="memory:", **settings)
         stopping = threading.Event()
         stop = worker.stop
 
@@ -245,3 +245,28 @@ def test_handler_that_ddtrace_has_wrapped_still_runs(signalled):
     (worker, finished), received = signalled(signal.SIGTERM), []
     signal.signal(signal.SIGTERM, like_ddtrace(like_ddtrace(lambda number, _: received.append(number))))
     assert (worker.run().clean, finished, received) == (True, [True], [signal.SIGTERM])
+
+
+def test_own_handler_that_ddtrace_wraps_in_a_lifespan_still_runs(signalled):
+    @contextmanager
+    def lifespan():
+        signal.signal(signal.SIGTERM, like_ddtrace(lambda *_: sys.exit(3)))
+        yield
+
+    worker, finished = signalled(signal.SIGTERM, lifespan=lifespan)
+    with pytest.raises(SystemExit, match="3"):
+        worker.run()
+    assert finished == [True]
+
+
+@pytest.mark.parametrize("wrap", [like_ddtrace, lambda _: OpaqueHandler()], ids=["closure", "opaque"])
+def test_handler_of_ddtrace_that_a_lifespan_installs_is_replaced(signalled, wrap):
+    @contextmanager
+    def lifespan():
+        signal.signal(signal.SIGTERM, wrap(signal.getsignal(signal.SIGTERM)))
+        yield
+
+    worker, finished = signalled(signal.SIGTERM, lifespan=lifespan)
+    with pytest.raises(SystemExit, match="0"):
+        worker.run()
+    assert finished == [True]

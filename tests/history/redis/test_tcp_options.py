@@ -13,6 +13,7 @@ import redis
 from jmsclient.history import open_history
 from jmsclient.history.redis.servers import ConnectionManager, SingleServer
 from jmsclient.history.redis.url import parse_address
+from jmsclient.system import tcp
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the option")
@@ -71,3 +72,9 @@ def test_history_connects_if_the_system_refuses_an_option(redis_url, monkeypatch
 def test_limit_stays_if_no_socket_can_be_created_to_try_it(monkeypatch, error):
     monkeypatch.setattr(socket, "socket", Mock(side_effect=error))
     assert socket.TCP_USER_TIMEOUT in parse_address("redis://localhost").settings["socket_keepalive_options"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the option")
+def test_no_option_is_set_if_the_system_refuses_the_limit(monkeypatch):
+    monkeypatch.setattr(tcp, "_is_refused", lambda option, _: option == socket.TCP_USER_TIMEOUT)
+    assert tcp.retransmission_limit(2) == {}
