@@ -54,7 +54,7 @@ class SendAnswers:
         if not self._has_waited and context.failure is None:
             self._has_waited = True
             if not self._java.awaitAnswer(self._last_id, context.answer_milliseconds):
-                context.lose(ConnectionLostError(f"{context.endpoint} did not answer a send"))
+                context.lose(self._outage())
         if self._flushed < (refused := self.refused):
             self._flushed = refused
             # The client's network thread reports a refusal first, and then offers it to the session's request. That thread has
@@ -80,7 +80,7 @@ class SendAnswers:
                 self._context.refusals.expect()
                 raise self._exception(self._refusal(index)) from None
         if self._java.isAbandoned:
-            raise ConnectionLostError(f"{self._context.endpoint} did not answer a send")
+            raise self._outage()
 
     def excuse_last(self, kind: type[Exception]) -> Any:
         """Let the transaction commit without its last message, if that was refused with this kind of error.
@@ -94,6 +94,11 @@ class SendAnswers:
                 self._excused.add(refused - 1)
                 return refusal.exception
         return None
+
+    def _outage(self) -> ConnectionLostError:
+        if self._java.isAbandoned:
+            return ConnectionLostError(f"the connection to {self._context.endpoint} failed before a send was answered")
+        return ConnectionLostError(f"{self._context.endpoint} did not answer a send")
 
     def _refusal(self, index: int) -> RefusedSend:
         message_id, address, exception = self._java.refusal(index)

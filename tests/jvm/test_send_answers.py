@@ -231,8 +231,8 @@ def test_connection_that_is_lost_after_the_answers_gets_no_commit(broker, transa
     slot = transaction.slot
     confirm_sends = slot.confirm_sends
 
-    def confirm_and_lose():
-        confirm_sends()
+    def confirm_and_lose(**arguments):
+        confirm_sends(**arguments)
         slot.context.failure = "lost"
 
     send(transaction.open_sender(OUT, None), "a b")
