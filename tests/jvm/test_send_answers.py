@@ -222,7 +222,7 @@ def test_outbox_rows_wait_only_for_a_rejected_row_of_their_own_key(broker):
 def test_lone_send_whose_answer_is_abandoned_is_not_confirmed(broker, monkeypatch):
     sender = opened(broker)
     monkeypatch.setattr(FakeAnswers, "isAbandoned", True)
-    with pytest.raises(ConnectionLostError, match="did not answer"):
+    with pytest.raises(ConnectionLostError, match="failed before a send was answered"):
         send(sender, "a")
     assert broker.commits == 0
 
