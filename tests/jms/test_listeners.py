@@ -86,9 +86,9 @@ def test_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: C
     seen: list[str | None] = []
 
     def listen(message: Message) -> None:
-        seen.append(message.text)
         session.create_producer("OUT").send("from the listener")
         message.acknowledge()
+        seen.append(message.text)  # last, so that the test's refused calls cannot meet the listener's
 
     consumer = session.create_consumer("Q", listener=listen)
     put("a")
