@@ -78,6 +78,7 @@ def shell(server, tmp_path):
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("JMSCLIENT_", "PYTHONPATH"))}
     environment |= {"PATH": f"{tmp_path}/venv/bin:{os.environ['PATH']}", "JMSCLIENT_HISTORY": server.url}
+    environment["PYTHONUNBUFFERED"] = ""  # otherwise `print` writes word by word, and a warning can split a line of the log
     processes = []
 
     def start(script):
