@@ -57,7 +57,7 @@ def test_close_requeues_messages_not_yet_pushed_to_sink(client: Client) -> None:
     receiver, sink = client.receiver(on_batch=block)
     pusher = threading.Thread(target=lambda: receiver.request(9))
     client.send("first")
-    client.states()  # waits for the send, so that the pusher thread delivers the message itself
+    wait_until(lambda: not client.broker.executor.backlog)  # so that the pusher thread delivers the message itself
     pusher.start()
     assert entered.wait(TIMEOUT)
     in_thread(lambda: client.send("second", "third"))  # dispatched, but queued behind the batch that is in the sink
