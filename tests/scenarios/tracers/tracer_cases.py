@@ -21,8 +21,11 @@ import contextlib, logging, os, signal, sys, time
 {at_import}
 from jmsclient import Worker, connect
 
+def say(text):
+    sys.stdout.write(text + os.linesep)  # one write, so that no log line lands before the line's end
+
 def own_handler(number, frame):
-    print("own handler")
+    say("own handler")
     worker.request_stop()
 
 @contextlib.contextmanager
@@ -34,20 +37,20 @@ def lifespan():
 
 worker = Worker("embedded:", history=None, lifespan=lifespan)
 wait = worker.wait
-worker.wait = lambda: print("started") or wait()
+worker.wait = lambda: say("started") or wait()
 stop, stops = worker.stop, []
 worker.stop = lambda grace: stops.append(grace) or stop(grace)
 
 @worker.trigger("orders")
 def book(order: str):
     logging.getLogger("shop").info("booking")
-    print("running")
+    say("running")
     while not stops:
         time.sleep(0.01)
     if "ddtrace" in sys.modules:
         with sys.modules["ddtrace"].tracer.trace("last.order"):
             pass
-    print("finished")
+    say("finished")
 
 if __name__ == "__main__":
     {before_run}
