@@ -31,7 +31,7 @@ def url(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def peer(url: str, java: None) -> Peer:
     """A function that runs the Java peer and returns its output lines: `peer("send", queue)` or `peer("receive", queue, 3)`."""
-    classpath = compiled_java(JAVA / "pom-jms.xml", JAVA / "JmsPeer.java", "jms-peer-2.10.0")
+    classpath = compiled_java(JAVA / "pom-jms.xml", JAVA / "JmsPeer.java", "jms-peer")
     endpoint = parse_url(url)
 
     def run(action: str, queue: str, count: int = 0) -> list[str]:

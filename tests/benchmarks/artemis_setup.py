@@ -118,7 +118,7 @@ class JavaPeer:
     """The Java client. One JVM runs all measurements, so that its JIT compiler stays warm."""
 
     def __init__(self) -> None:
-        classpath = compiled(_JAVA / "pom-bench.xml", _JAVA / "BenchPeer.java", "bench-peer-2.10.0-2.40.0")
+        classpath = compiled(_JAVA / "pom-bench.xml", _JAVA / "BenchPeer.java", "bench-peer")
         arguments = ["java", "-Xms1G", "-Xmx1G", "-cp", classpath, "BenchPeer"]
         with pinned_to(CLIENT):
             self._process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -133,7 +133,7 @@ def start_worker(
     try:
         arguments = [str(value) for value in (url_of(contender, kind, port), redis, queue, handler, CONCURRENCY, tally)]
         if contender.startswith("spring"):
-            classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker-6.2.5")
+            classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker")
             command = ["java", f"-DdupsOk={'DUPS_OK' in contender}", "-cp", classpath, "SpringWorker", *arguments]
         else:
             command = [sys.executable, __file__, kind, *arguments]

@@ -11,9 +11,9 @@ from jmsclient.transport.registry import parse_failover_urls, parse_url
 from jmsclient_jvm.settings import parse_settings
 from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
 from tests.jvm.deployment import Deployment
-from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, IBM_MQ_CLIENT, OPENWIRE_CLIENT, fetch
 
-CLIENTS = (ARTEMIS_CLIENT, "org.apache.activemq:activemq-client:6.1.7", "com.ibm.mq:com.ibm.mq.allclient:9.4.2.0")
+CLIENTS = (ARTEMIS_CLIENT, OPENWIRE_CLIENT, IBM_MQ_CLIENT)
 
 
 def settings_of(url):

@@ -4,9 +4,9 @@
   <artifactId>vendor-tests</artifactId>
   <version>1</version>
   <dependencies>
-    <dependency><groupId>com.ibm.mq</groupId><artifactId>com.ibm.mq.jakarta.client</artifactId><version>10.0.1.0</version></dependency>
-    <dependency><groupId>com.ibm.mq</groupId><artifactId>com.ibm.mq.allclient</artifactId><version>9.4.2.0</version></dependency>
-    <dependency><groupId>com.sun.messaging.mq</groupId><artifactId>fscontext</artifactId><version>4.6-b01</version></dependency>
-    <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId><version>5.16.7</version></dependency>
+    <dependency><groupId>com.ibm.mq</groupId><artifactId>com.ibm.mq.jakarta.client</artifactId><version>${IBM_MQ_NEWEST}</version></dependency>
+    <dependency><groupId>com.ibm.mq</groupId><artifactId>com.ibm.mq.allclient</artifactId><version>${IBM_MQ_OLDEST}</version></dependency>
+    <dependency><groupId>com.sun.messaging.mq</groupId><artifactId>fscontext</artifactId><version>${FSCONTEXT}</version></dependency>
+    <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId><version>${CLASSIC_5}</version></dependency>
   </dependencies>
 </project>

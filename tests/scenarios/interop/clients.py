@@ -8,10 +8,11 @@ from pathlib import Path
 from queue import Queue
 from uuid import uuid4
 
+from tests.support import versions
 from tests.support.brokers.launching import cache, compiled, need
 
 PEERS = Path(__file__).with_name("peers")
-RHEA = "rhea@3.0.5"
+RHEA = f"rhea@{versions.RHEA}"
 TIMEOUT = 30
 
 

@@ -7,8 +7,9 @@ from urllib.parse import quote
 import pytest
 
 from tests.jvm.deployment import Deployment
+from tests.support import versions
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch, jvm_url
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, OPENWIRE_JAVAX_CLIENT, QPID_JMS_CLIENT, fetch, jvm_url
 from tests.support.brokers.refusing import RefusingArtemis, RefusingClassic
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
@@ -19,16 +20,16 @@ def vendor_url(scheme, coordinates):
 
 
 def qpid_url(broker):
-    jars, factory = fetch("org.apache.qpid:qpid-jms-client:2.10.0"), "org.apache.qpid.jms.JmsConnectionFactory"
+    jars, factory = fetch(QPID_JMS_CLIENT), "org.apache.qpid.jms.JmsConnectionFactory"
     return jvm_url(broker, {"classpath": jars, "factory": factory, "set.remoteURI": f"amqp://127.0.0.1:{broker.port}"})
 
 
 CLIENTS = {
     "core": (RefusingArtemis, vendor_url("artemis", ARTEMIS_CLIENT)),
     "amqp": (RefusingArtemis, lambda broker: broker.url),
-    "openwire": (RefusingClassic, vendor_url("openwire", "org.apache.activemq:activemq-client:5.16.8")),
+    "openwire": (RefusingClassic, vendor_url("openwire", OPENWIRE_JAVAX_CLIENT)),
     "qpid_jms": (RefusingClassic, qpid_url),
-    "old_core": (RefusingArtemis, vendor_url("artemis", "org.apache.activemq:artemis-jms-client:2.19.1")),
+    "old_core": (RefusingArtemis, vendor_url("artemis", f"org.apache.activemq:artemis-jms-client:{versions.ARTEMIS_JAVAX_CLIENT}")),
 }
 
 

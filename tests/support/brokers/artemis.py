@@ -1,4 +1,4 @@
-"""Runs ActiveMQ Artemis. This module writes the configuration, because `artemis create` would start an extra JVM."""
+"""Runs ActiveMQ Artemis embedded in a small Java program, because Maven has its current libraries but not their archive."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from pathlib import Path
 
 from jmsclient import connect
 from tests.support.brokers.certificates import STORE_PASSWORD, make_certificates
-from tests.support.brokers.launching import Broker, archive, free_port, listening, need, unpacked
+from tests.support.brokers.launching import Broker, compiled, free_port, listening, need
 
-VERSION = "2.40.0"
 CLERK, VISITOR = "clerk", "visitor"
 """Users who may use all queues but not administer them. Only the clerk may send to the management address."""
 SENDER, INBOX = "sender", "max3.inbox"
@@ -24,6 +23,11 @@ UNBROWSABLE = f"{STRICT}unbrowsable."
 """A prefix with the same settings, under which that user may not browse."""
 BLIND = "blind."
 """A prefix under which the first user may do everything except browse, and addresses are created on first use."""
+PREEMPTED = "preempted."
+"""A prefix of queues on which the broker pauses after it has answered an AMQP drain. `java/Artemis.java` explains the effect."""
+MULTICAST = "multicast."
+"""A prefix with Artemis's own default routing type. On the other addresses, the default is anycast."""
+_JAVA = Path(__file__).with_name("java")
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -62,6 +66,10 @@ _BROKER = """\
     <default-address-routing-type>ANYCAST</default-address-routing-type>
     <default-queue-routing-type>ANYCAST</default-queue-routing-type>
    </address-setting>
+   <address-setting match="{multicast}#">
+    <default-address-routing-type>MULTICAST</default-address-routing-type>
+    <default-queue-routing-type>MULTICAST</default-queue-routing-type>
+   </address-setting>
    <address-setting match="max3.#">
     <dead-letter-address>DLQ</dead-letter-address><max-delivery-attempts>3</max-delivery-attempts>
    </address-setting>
@@ -93,15 +101,6 @@ _BROKER = """\
  </core>
 </configuration>
 """
-_BOOTSTRAP = """\
-<broker xmlns="http://activemq.apache.org/schema">
- <jaas-security domain="activemq"/>
- <server configuration="file:{folder}/etc/broker.xml"/>
-</broker>
-"""
-_MANAGEMENT = """\
-<management-context xmlns="http://activemq.apache.org/schema"/>
-"""
 _TLS = (
     "sslEnabled=true;keyStorePath={folder}/server.p12;keyStoreType=PKCS12;keyStorePassword={password};"
     "trustStorePath={folder}/trust.p12;trustStoreType=PKCS12;trustStorePassword={password}"
@@ -116,19 +115,45 @@ activemq {
      org.apache.activemq.jaas.properties.role="artemis-roles.properties";
 };
 """
-_LOGGING = """\
-rootLogger.level = INFO
-rootLogger.appenderRef.console.ref = console
-logger.audit.name = org.apache.activemq.audit
-logger.audit.level = OFF
-appender.console.type = Console
-appender.console.name = console
-appender.console.layout.type = PatternLayout
-appender.console.layout.pattern = %d %-5level [%logger] %msg%n
-"""
 
 
-class Artemis(Broker):
+def artemis_classpath() -> str:
+    """Return the class path of the broker. Raises NotAvailable."""
+    return compiled(_JAVA / "pom-artemis.xml", _JAVA / "Artemis.java", "artemis-broker")
+
+
+class EmbeddedArtemis(Broker):
+    """An Artemis process, whose settings and users a subclass passes to `configure`."""
+
+    def configure(self, settings: str, *users: str) -> None:
+        """Write the broker's files. The first user has the role `amq`, and each of `users` has the role of the same name."""
+        self.classpath = artemis_classpath()
+        files = {
+            "broker.xml": settings,
+            "login.config": _LOGIN,
+            "cert-users.properties": f"{self.user} = CN={self.user}\n",
+            "artemis-users.properties": "".join(f"{name} = {_escaped(self.password)}\n" for name in (self.user, *users)),
+            "artemis-roles.properties": f"amq = {self.user}\n" + "".join(f"{name} = {name}\n" for name in users),
+        }
+        (self.folder / "etc").mkdir(parents=True)
+        for name, text in files.items():
+            (self.folder / "etc" / name).write_text(text, encoding="utf-8")
+
+    def command(self) -> Sequence[str]:
+        etc = self.folder / "etc"
+        return [
+            need("java"), "-Xms64M", "-Xmx512M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
+            f"-Dartemis.instance={self.folder}", f"-Djava.io.tmpdir={self.folder}",
+            f"-Djava.security.auth.login.config={etc / 'login.config'}",
+            "-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.log.org.apache.activemq.audit=off",
+            "-cp", self.classpath, "Artemis", (etc / "broker.xml").as_uri(), PREEMPTED,
+        ]  # fmt: skip
+
+    def ready(self) -> bool:
+        return self.logged("AMQ221007") and listening(self.port)
+
+
+class Artemis(EmbeddedArtemis):
     name = "artemis"
 
     @property
@@ -153,10 +178,6 @@ class Artemis(Broker):
         return name
 
     def prepare(self) -> None:
-        need("java")
-        self.home = unpacked(archive("org.apache.activemq", "apache-artemis", VERSION, "bin", "tar.gz"), f"artemis-{VERSION}")
-        etc = self.folder / "etc"
-        etc.mkdir(parents=True)
         self.tls_port = free_port()
         self.certificates = make_certificates(self.folder / "tls", self.user)
         tls = _TLS.format(folder=self.certificates, password=STORE_PASSWORD)
@@ -177,36 +198,12 @@ class Artemis(Broker):
             strict_permissions=_granted(permissions, APPLICATION, "send", "consume", "browse"),
             unbrowsable=UNBROWSABLE,
             unbrowsable_permissions=_granted(permissions, APPLICATION, "send", "consume"),
+            multicast=MULTICAST,
             blind=BLIND,
             blind_permissions="".join(f'<permission type="{name}" roles="amq"/>' for name in _PERMISSIONS if name != "browse"),
             dlq_permissions=_granted(permissions, APPLICATION, "send"),
         )
-        self._write(etc / "broker.xml", settings)
-        self._write(etc / "cert-users.properties", f"{self.user} = CN={self.user}\n")
-        self._write(etc / "bootstrap.xml", _BOOTSTRAP.format(folder=self.folder))
-        self._write(etc / "management.xml", _MANAGEMENT)
-        self._write(etc / "login.config", _LOGIN)
-        self._write(etc / "log4j2.properties", _LOGGING)
-        users = (self.user, CLERK, VISITOR, SENDER, APPLICATION)
-        self._write(etc / "artemis-users.properties", "".join(f"{name} = {_escaped(self.password)}\n" for name in users))
-        self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n" + "".join(f"{name} = {name}\n" for name in users[1:]))
-
-    @staticmethod
-    def _write(path: Path, text: str) -> None:
-        path.write_text(text, encoding="utf-8")
-
-    def command(self) -> Sequence[str]:
-        etc = self.folder / "etc"
-        return [
-            need("java"), "-Xms64M", "-Xmx512M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
-            f"-Dartemis.home={self.home}", f"-Dartemis.instance={self.folder}", f"-Dartemis.instance.etc={etc}",
-            f"-Djava.security.auth.login.config={etc / 'login.config'}", f"-Dlog4j2.configurationFile={etc / 'log4j2.properties'}",
-            f"-Ddata.dir={self.folder / 'data'}", f"-Djava.io.tmpdir={self.folder}",
-            "-cp", f"{self.home}/lib/artemis-boot.jar", "org.apache.activemq.artemis.boot.Artemis", "run",
-        ]  # fmt: skip
-
-    def ready(self) -> bool:
-        return self.logged("AMQ221007") and listening(self.port)
+        self.configure(settings, CLERK, VISITOR, SENDER, APPLICATION)
 
 
 def _granted(permissions: str, role: str, *rights: str) -> str:

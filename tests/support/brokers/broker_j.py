@@ -10,9 +10,9 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
+from tests.support import versions
 from tests.support.brokers.launching import Broker, archive, free_port, listening, need, unpacked
 
-VERSION = "9.2.1"
 RESTRICTED_USER, CLERK = "poor", "clerk"
 """Restricted users. The first may use only the `live.` queues. The second may use all queues but not administer them."""
 
@@ -22,8 +22,8 @@ class BrokerJ(Broker):
 
     def prepare(self) -> None:
         need("java")
-        file = archive("org.apache.qpid", "apache-qpid-broker-j", VERSION, "bin", "tar.gz")
-        self.home = unpacked(file, f"broker-j-{VERSION}", strip=2)
+        file = archive("org.apache.qpid", "apache-qpid-broker-j", versions.BROKER_J, "bin", "tar.gz")
+        self.home = unpacked(file, f"broker-j-{versions.BROKER_J}", strip=2)
         self.scram_port = free_port()
         (self.folder / "initial.json").write_text(json.dumps(self._configuration()), encoding="utf-8")
 

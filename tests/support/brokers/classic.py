@@ -11,11 +11,16 @@ from tests.support.brokers.launching import Broker, compiled, listening, need
 _JAVA = Path(__file__).with_name("java")
 
 
+def classic_classpath() -> str:
+    """Return the class path of the broker. Raises NotAvailable."""
+    return compiled(_JAVA / "pom-classic.xml", _JAVA / "Classic.java", "classic-broker")
+
+
 class Classic(Broker):
     name = "classic"
 
     def prepare(self) -> None:
-        self.classpath = compiled(_JAVA / "pom-classic.xml", _JAVA / "Classic.java", "classic-broker-6.1.7")
+        self.classpath = classic_classpath()
 
     def environment(self) -> dict[str, str]:
         return {**os.environ, "BROKER_PASSWORD": self.password}

@@ -11,14 +11,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
-from tests.support.brokers.artemis import VERSION as ARTEMIS_VERSION
+from tests.support import versions
 from tests.support.brokers.artemis import Artemis
 from tests.support.brokers.classic import Classic
 from tests.support.brokers.launching import Broker, NotAvailable, _cache_lock, cache, listening, need
 
 _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
 SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{ARTEMIS_VERSION}"
+ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{versions.ARTEMIS_CLIENT}"
+IBM_MQ_CLIENT = f"com.ibm.mq:com.ibm.mq.allclient:{versions.IBM_MQ}"
+OPENWIRE_CLIENT = f"org.apache.activemq:activemq-client:{versions.OPENWIRE_CLIENT}"
+OPENWIRE_JAVAX_CLIENT = f"org.apache.activemq:activemq-client:{versions.OPENWIRE_JAVAX_CLIENT}"
+QPID_JMS_CLIENT = f"org.apache.qpid:qpid-jms-client:{versions.QPID_JMS}"
 
 
 @_cache_lock()
@@ -49,9 +53,10 @@ def fetch(coordinates: str, packaging: str = "jar") -> Path:
 
 @_cache_lock()
 def build(sources: Path, libraries: Sequence[str]) -> Path:
-    """Compile the Java files below `sources`, unless this version of the files is cached, and return the folder of the classes."""
+    """Compile the Java files below `sources`, unless they are cached for these libraries, and return the folder of the classes."""
     files = sorted(sources.rglob("*.java"))
-    folder = cache() / f"{sources.name}-{hashlib.sha256(b''.join(map(Path.read_bytes, files))).hexdigest()[:12]}"
+    digest = hashlib.sha256(b"".join(map(Path.read_bytes, files)) + ":".join(libraries).encode()).hexdigest()
+    folder = cache() / f"{sources.name}-{digest[:12]}"
     if not folder.exists():
         part = folder.with_name(f"{folder.name}.part")
         subprocess.run([need("javac"), "-nowarn", "-proc:none", "-cp", ":".join(libraries), "-d", part, *files], check=True)
@@ -86,7 +91,7 @@ class QpidJms(Artemis):
 
     def prepare(self) -> None:
         super().prepare()
-        self.jars = fetch("org.apache.qpid:qpid-jms-client:2.10.0")
+        self.jars = fetch(QPID_JMS_CLIENT)
 
     @property
     def url(self) -> str:
@@ -105,7 +110,7 @@ class ClassicOpenWire(Classic):
 
     def prepare(self) -> None:
         super().prepare()
-        self.jars = fetch("org.apache.activemq:activemq-client:5.16.8")
+        self.jars = fetch(OPENWIRE_JAVAX_CLIENT)
 
     def environment(self) -> dict[str, str]:
         return {**super().environment(), "BROKER_SCHEME": "tcp"}
@@ -135,7 +140,7 @@ class OpenMq(Broker):
 
     def prepare(self) -> None:
         self.user = self.password = "guest"
-        self.home = fetch("org.glassfish.mq:mq-distribution:6.5.0", "zip") / "mq"
+        self.home = fetch(f"org.glassfish.mq:mq-distribution:{versions.OPENMQ}", "zip") / "mq"
 
     def command(self) -> Sequence[str]:
         return [
@@ -164,8 +169,8 @@ class ElasticMq(Broker):
     name = "sqs"
 
     def prepare(self) -> None:
-        self.server = fetch("org.elasticmq:elasticmq-server_2.13:1.6.11")
-        self.jars = fetch("com.amazonaws:amazon-sqs-java-messaging-lib:2.1.4")
+        self.server = fetch(f"org.elasticmq:elasticmq-server_2.13:{versions.ELASTICMQ}")
+        self.jars = fetch(f"com.amazonaws:amazon-sqs-java-messaging-lib:{versions.SQS_CLIENT}")
         (self.folder / "server.conf").write_text(
             'include classpath("application.conf")\n'
             f'node-address {{ host = "127.0.0.1", port = {self.port} }}\n'

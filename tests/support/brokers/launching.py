@@ -6,7 +6,9 @@ broker writes to a folder of the test run and listens only on the loopback inter
 
 from __future__ import annotations
 
+import hashlib
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -20,6 +22,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
+
+from tests.support import versions
 
 USER = "tester"
 PASSWORD = "s3cret/@:%41+"  # contains characters that need escaping in a URL
@@ -85,19 +89,23 @@ def unpacked(file: Path, name: str, strip: int = 1) -> Path:
 
 @_cache_lock()
 def compiled(pom: Path, source: Path, name: str) -> str:
-    """Compile a single-file Java program if it has changed, and return its class path with the dependencies from `pom`."""
-    target = cache() / name
-    stamp = target / f"{source.stem}.class"
-    if not stamp.exists() or stamp.stat().st_mtime < source.stat().st_mtime:
+    """Compile a single-file Java program, and return its class path with the dependencies from `pom`.
+
+    The cache has a folder for each combination of the two files and the versions that `pom` names.
+    """
+    properties = [f"-D{key}={getattr(versions, key)}" for key in re.findall(r"\$\{(\w+)}", pom.read_text())]
+    digest = hashlib.sha256(pom.read_bytes() + source.read_bytes() + " ".join(properties).encode()).hexdigest()
+    target = cache() / f"{name}-{digest[:12]}"
+    listing = target / "classpath.txt"
+    if not (target / f"{source.stem}.class").exists():
         target.mkdir(exist_ok=True)
-        listing = target / "classpath.txt"
-        maven = [need("mvn"), "-q", "-B", "-f", str(pom), _CLASSPATH, f"-Dmdep.outputFile={listing}"]
+        maven = [need("mvn"), "-q", "-B", "-f", str(pom), _CLASSPATH, f"-Dmdep.outputFile={listing}", *properties]
         for command in (maven, None):
-            arguments = command or [need("javac"), "-cp", listing.read_text(), "-d", str(target), str(source)]
+            arguments = command or [need("javac"), "-proc:none", "-cp", listing.read_text(), "-d", str(target), str(source)]
             done = subprocess.run(arguments, cwd=target, capture_output=True, text=True, timeout=600, check=False)
             if done.returncode:
                 raise NotAvailable(f"{source.name} cannot be made: {done.stdout[-500:]}{done.stderr[-500:]}")
-    return f"{target}:{(target / 'classpath.txt').read_text().strip()}"
+    return f"{target}:{listing.read_text().strip()}"
 
 
 @_cache_lock()

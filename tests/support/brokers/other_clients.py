@@ -7,10 +7,11 @@ import sys
 import sysconfig
 from queue import Queue
 
+from tests.support import versions
 from tests.support.brokers.launching import _cache_lock, cache
 from tests.support.waiting import TIMEOUT
 
-_PROTON = "python-qpid-proton==0.40.0"
+_PROTON = f"python-qpid-proton=={versions.PROTON}"
 _PROTON_PREAMBLE = f"""
 import os, sys
 from proton import Message

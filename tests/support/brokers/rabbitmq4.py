@@ -13,10 +13,11 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.support import versions
 from tests.support.brokers.launching import NotAvailable, cache, need
 from tests.support.brokers.rabbitmq import RabbitMQ
 
-RELEASE = "trixie"
+RELEASE = versions.RABBITMQ_4_DEBIAN
 PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,libc-bin"
 NODE_FOLDER = Path("/node")
 """The path of the test run's folder inside the chroot."""

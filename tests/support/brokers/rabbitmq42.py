@@ -11,10 +11,10 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.support import versions
 from tests.support.brokers.launching import conda_prefix, free_port
 from tests.support.brokers.rabbitmq import RabbitMQ
 
-VERSION = "4.2"
 _ERLANG_OPTIONS = "+sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}"
 
 
@@ -31,7 +31,9 @@ class RabbitMQ42(RabbitMQ):
         self._schedulers = schedulers
 
     def prepare(self) -> None:
-        self._prefix = Path(os.environ.get("JMSCLIENT_TEST_RABBITMQ42_PREFIX") or conda_prefix("rabbitmq-server", VERSION))
+        self._prefix = Path(
+            os.environ.get("JMSCLIENT_TEST_RABBITMQ42_PREFIX") or conda_prefix("rabbitmq-server", versions.RABBITMQ)
+        )
         self.folder.mkdir(parents=True, exist_ok=True)
         self.configure(self.folder, plugin=",".join(self.plugins), more=self.config + "\n")
 

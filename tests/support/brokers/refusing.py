@@ -12,9 +12,10 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.brokers.artemis import VERSION
+from tests.support.brokers.artemis import artemis_classpath
+from tests.support.brokers.classic import classic_classpath
 from tests.support.brokers.jms_providers import SMALL_JVM
-from tests.support.brokers.launching import Broker, archive, compiled, free_port, need, unpacked
+from tests.support.brokers.launching import Broker, free_port, need
 
 _JAVA = Path(__file__).with_name("java")
 
@@ -52,8 +53,7 @@ class RefusingArtemis(RefusingBroker):
     program = "RefusingArtemis"
 
     def libraries(self) -> str:
-        home = unpacked(archive("org.apache.activemq", "apache-artemis", VERSION, "bin", "tar.gz"), f"artemis-{VERSION}")
-        return f"{home}/lib/*"
+        return artemis_classpath()
 
 
 class RefusingClassic(RefusingBroker):
@@ -61,4 +61,4 @@ class RefusingClassic(RefusingBroker):
     program = "RefusingClassic"
 
     def libraries(self) -> str:
-        return compiled(_JAVA / "pom-classic.xml", _JAVA / "Classic.java", "classic-broker-6.1.7")
+        return classic_classpath()

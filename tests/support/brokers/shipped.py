@@ -6,8 +6,6 @@ To start one by hand and print its URLs, run `python -m tests.support.brokers.sh
 
 from __future__ import annotations
 
-import re
-import subprocess
 import sys
 import tempfile
 import threading
@@ -16,11 +14,45 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from tests.support.brokers.artemis import VERSION
-from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, SMALL_JVM, fetch
-from tests.support.brokers.launching import Broker, archive, compiled, free_port, listening, need, unpacked
+from tests.support.brokers.artemis import EmbeddedArtemis
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, OPENWIRE_CLIENT, SMALL_JVM, fetch
+from tests.support.brokers.launching import Broker, compiled, free_port, listening, need
 
 _JAVA = Path(__file__).with_name("java")
+_ARTEMIS = """\
+<configuration xmlns="urn:activemq">
+ <core xmlns="urn:activemq:core">
+  <name>shipped</name>
+  <max-redelivery-records>1</max-redelivery-records>
+  <journal-type>NIO</journal-type><journal-pool-files>10</journal-pool-files>
+  <max-disk-usage>90</max-disk-usage>
+  <critical-analyzer-policy>HALT</critical-analyzer-policy>
+  <acceptors>
+   <acceptor name="artemis">tcp://127.0.0.1:{java_port}?{buffers};{amqp};protocols=CORE,AMQP,STOMP,MQTT</acceptor>
+   <acceptor name="amqp">tcp://127.0.0.1:{port}?{buffers};{amqp};protocols=AMQP</acceptor>
+   <acceptor name="stomp">tcp://127.0.0.1:{stomp_port}?{buffers};protocols=STOMP</acceptor>
+  </acceptors>
+  <security-settings>
+   <security-setting match="#">{permissions}</security-setting>
+   <security-setting match="activemq.management.#">{management_permissions}</security-setting>
+  </security-settings>
+  <address-settings>
+   <address-setting match="activemq.management.#">
+    <dead-letter-address>DLQ</dead-letter-address><expiry-address>ExpiryQueue</expiry-address>
+   </address-setting>
+   <address-setting match="#">
+    <dead-letter-address>DLQ</dead-letter-address><expiry-address>ExpiryQueue</expiry-address>
+    <auto-delete-queues>false</auto-delete-queues><auto-delete-addresses>false</auto-delete-addresses>
+    <max-read-page-bytes>20M</max-read-page-bytes>
+   </address-setting>
+  </address-settings>
+  <addresses>
+   <address name="DLQ"><anycast><queue name="DLQ"/></anycast></address>
+   <address name="ExpiryQueue"><anycast><queue name="ExpiryQueue"/></anycast></address>
+  </addresses>
+ </core>
+</configuration>
+"""
 
 
 class ShippedBroker(Broker):
@@ -41,14 +73,14 @@ class ShippedBroker(Broker):
 
 
 class ShippedClassic(ShippedBroker):
-    """Classic as its `activemq.xml` configures it, with connectors for AMQP and STOMP. It accepts any login."""
+    """Classic as its `activemq.xml` configures it, with the connectors for AMQP and STOMP enabled. It accepts any login."""
 
     name = "shipped_classic"
     java_scheme = "openwire"
-    java_client = "org.apache.activemq:activemq-client:6.1.7"
+    java_client = OPENWIRE_CLIENT
 
     def prepare(self) -> None:
-        self.classpath = compiled(_JAVA / "pom-shipped-classic.xml", _JAVA / "ShippedClassic.java", "shipped-classic-6.1.7")
+        self.classpath = compiled(_JAVA / "pom-shipped-classic.xml", _JAVA / "ShippedClassic.java", "shipped-classic")
 
     def command(self) -> Sequence[str]:
         ports = {"amqp": self.port, "stomp": self.stomp_port, "tcp": self.java_port}
@@ -61,7 +93,7 @@ class ShippedClassic(ShippedBroker):
         return self.logged("CLASSIC READY") and listening(self.port)
 
 
-class ShippedArtemis(ShippedBroker):
+class ShippedArtemis(ShippedBroker, EmbeddedArtemis):
     """Artemis as `artemis create` configures it, without the web console."""
 
     name = "shipped_artemis"
@@ -69,21 +101,21 @@ class ShippedArtemis(ShippedBroker):
     java_client = ARTEMIS_CLIENT
 
     def prepare(self) -> None:
-        need("java")
-        home = unpacked(archive("org.apache.activemq", "apache-artemis", VERSION, "bin", "tar.gz"), f"artemis-{VERSION}")
-        self.instance = self.folder / "instance"
-        login = ["--user", self.user, "--password", self.password, "--require-login"]
-        options = ["--silent", "--no-web", "--no-autotune", "--host", "127.0.0.1", "--java-memory", "512M"]
-        subprocess.run([home / "bin" / "artemis", "create", *login, *options, self.instance], check=True, capture_output=True)
-        ports = {"5672": self.port, "61613": self.stomp_port, "61616": self.java_port}
-        file = self.instance / "etc" / "broker.xml"
-        file.write_text(re.sub(r"(?<=tcp://127.0.0.1:)\d+", lambda port: str(ports.get(port[0]) or free_port()), file.read_text()))
+        common = ("createNonDurableQueue", "deleteNonDurableQueue", "createAddress", "deleteAddress", "consume", "send")
+        settings = _ARTEMIS.format(
+            port=self.port,
+            java_port=self.java_port,
+            stomp_port=self.stomp_port,
+            buffers="tcpSendBufferSize=1048576;tcpReceiveBufferSize=1048576",
+            amqp="amqpMinLargeMessageSize=102400;amqpCredits=1000;amqpLowCredits=300",
+            permissions=_permissions(*common, "createDurableQueue", "deleteDurableQueue", "browse"),
+            management_permissions=_permissions(*common, "manage"),
+        )
+        self.configure(settings)
 
-    def command(self) -> Sequence[str]:
-        return [str(self.instance / "bin" / "artemis"), "run"]
 
-    def ready(self) -> bool:
-        return self.logged("AMQ221007") and listening(self.port)
+def _permissions(*rights: str) -> str:
+    return "".join(f'<permission type="{right}" roles="amq"/>' for right in rights)
 
 
 def main(product: str) -> None:

@@ -7,10 +7,10 @@ import shutil
 from collections.abc import Sequence
 from xml.etree import ElementTree
 
+from tests.support import versions
 from tests.support.brokers.jms_providers import SMALL_JVM, jvm_url
 from tests.support.brokers.launching import Broker, archive, listening, need, unpacked
 
-VERSION = "35.0.1.Final"
 QUEUES = ("DLQ", "orders", "orders_failed", *(f"Q{number}" for number in range(16)))
 TOPICS = ("T0", "T1")
 """Each destination has the JNDI name `jms/NAME`. The server's own name for a queue is `jms.queue.NAME`."""
@@ -25,7 +25,7 @@ class WildFly(Broker):
 
     def prepare(self) -> None:
         need("java")
-        self.home = unpacked(archive("org.wildfly", "wildfly-dist", VERSION, "", "tar.gz"), f"wildfly-{VERSION}")
+        self.home = unpacked(archive("org.wildfly", "wildfly-dist", versions.WILDFLY, "", "tar.gz"), f"wildfly-{versions.WILDFLY}")
         (self.folder / "deployments").mkdir()
         configuration = shutil.copytree(self.home / "standalone" / "configuration", self.folder / "configuration")
         digest = hashlib.md5(f"{self.user}:ApplicationRealm:{self.password}".encode(), usedforsecurity=False).hexdigest()

@@ -22,7 +22,7 @@ public class ShippedClassic {
         policies.setPolicyEntries(List.of(topics));
         broker.setDestinationPolicy(policies);
         for (String uri : List.of(arguments).subList(1, arguments.length))
-            broker.addConnector(uri + "?maximumConnections=1000&wireFormat.maxFrameSize=104857600");
+            broker.addConnector(uri + "?maximumConnections=1000&wireFormat.maxFrameSize=10485760");
         broker.start();
         broker.waitUntilStarted();
         System.out.println("CLASSIC READY");

@@ -4,8 +4,8 @@
  <artifactId>bench-peer</artifactId>
  <version>1</version>
  <dependencies>
-  <dependency><groupId>org.apache.qpid</groupId><artifactId>qpid-jms-client</artifactId><version>2.10.0</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.40.0</version></dependency>
-  <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-nop</artifactId><version>2.0.17</version></dependency>
+  <dependency><groupId>org.apache.qpid</groupId><artifactId>qpid-jms-client</artifactId><version>${QPID_JMS}</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>${ARTEMIS_CLIENT}</version></dependency>
+  <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-nop</artifactId><version>${SLF4J}</version></dependency>
  </dependencies>
 </project>

@@ -4,10 +4,10 @@
  <artifactId>classic</artifactId>
  <version>1</version>
  <dependencies>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId><version>6.1.7</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-amqp</artifactId><version>6.1.7</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-kahadb-store</artifactId><version>6.1.7</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-jaas</artifactId><version>6.1.7</version></dependency>
-  <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.17</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId><version>${CLASSIC}</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-amqp</artifactId><version>${CLASSIC}</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-kahadb-store</artifactId><version>${CLASSIC}</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-jaas</artifactId><version>${CLASSIC_JAAS}</version></dependency>
+  <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>${SLF4J}</version></dependency>
  </dependencies>
 </project>

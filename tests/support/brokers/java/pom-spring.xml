@@ -4,10 +4,10 @@
  <artifactId>spring-worker</artifactId>
  <version>1</version>
  <dependencies>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.40.0</version></dependency>
-  <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>6.2.5</version></dependency>
-  <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.2.5</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>6.1.7</version></dependency>
-  <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>${ARTEMIS_CLIENT}</version></dependency>
+  <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>${SPRING}</version></dependency>
+  <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>${SPRING}</version></dependency>
+  <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>${OPENWIRE_CLIENT}</version></dependency>
+  <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>${JEDIS}</version></dependency>
  </dependencies>
 </project>
