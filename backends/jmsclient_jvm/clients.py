@@ -13,6 +13,8 @@ class Jar:
     group: str = ""
     version: str = ""
     sha256: str = ""
+    earlier_versions: tuple[str, ...] = ()
+    """The versions that earlier releases downloaded. They still work."""
     classes: tuple[str, ...] = ()
     """Any of these classes shows that the classpath has this jar or an equivalent. Empty if the client connects without it."""
 
@@ -101,8 +103,9 @@ CLIENTS = (
             Jar(
                 group="org.apache.activemq",
                 artifact="activemq-client",
-                version="6.1.7",
-                sha256="8516b255aadbc48b3424f2bb62b4cd0823b2607dec61e9528f8cc01372f53943",
+                version="6.4.0",
+                sha256="081e100b3026ade7fe340afc5c86512aafcde98a142ac44a54536dfe5a8f7a59",
+                earlier_versions=("6.1.7",),
                 classes=("org.apache.activemq.ActiveMQConnectionFactory",),
             ),
             Jar(

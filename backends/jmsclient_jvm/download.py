@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from base64 import b64encode
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
@@ -45,13 +46,8 @@ def download_client(name: str, folder: Path, repository: str | None, report: Cal
         raise ConfigurationError(f"this client cannot be downloaded; copy {client.installation} to {folder}")
     report(f"{client.jars[0].file_name} is under {client.licence}; its dependencies have their own licences")
     try:
-        missing = [jar for jar in client.jars if not _is_present(jar, folder)]
-        if missing:
-            download = _maven() if repository is None else _repository(repository)
-            folder.mkdir(parents=True, exist_ok=True)
-            with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
-                for jar in download(missing, Path(staging), report):
-                    _add(jar, Path(staging, jar.file_name), folder)
+        if missing := [jar for jar in client.jars if not _is_present(jar, folder)]:
+            _complete(folder, missing, repository, report)
     except OSError as error:
         raise JmsClientError(f"cannot put jars into {folder}: {describe_error(error)}") from error
     for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in client.jars}):
@@ -59,11 +55,29 @@ def download_client(name: str, folder: Path, repository: str | None, report: Cal
             report(f"warning: {other} has classes of {rival.file_name}, and Java may mix them; keep only one of the two")
 
 
+def _complete(folder: Path, missing: list[Jar], repository: str | None, report: Callable[[str], None]) -> None:
+    """Download the missing jars. Only warn about a failure if the folder has earlier versions, so that it still works offline."""
+    try:
+        download = _maven() if repository is None else _repository(repository)
+        folder.mkdir(parents=True, exist_ok=True)
+        with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
+            for jar in download(missing, Path(staging), report):
+                _add(jar, Path(staging, jar.file_name), folder)
+    except (OSError, JmsClientError) as error:
+        if not all(_has_earlier_version(jar, folder) for jar in missing):
+            raise
+        report(f"warning: {folder} keeps an older client, which may have known vulnerabilities: {describe_error(error)}")
+
+
 def _is_present(jar: Jar, folder: Path) -> bool:
     file = folder / jar.file_name
     if exists := file.exists():
         _verify(jar, file, str(file), "delete it and run this command again")
     return exists
+
+
+def _has_earlier_version(jar: Jar, folder: Path) -> bool:
+    return any((folder / replace(jar, version=version).file_name).exists() for version in jar.earlier_versions)
 
 
 def _add(jar: Jar, file: Path, folder: Path) -> None:

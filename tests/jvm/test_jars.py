@@ -20,6 +20,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_jvm import clients
 from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient
 from jmsclient_jvm.settings import expand_classpath
+from tests.support import versions
 from tests.support.brokers.launching import conda_prefix
 
 PINNED = {client.names[0]: client for client in CLIENTS if not client.installation}
@@ -44,7 +45,8 @@ def published(tmp_path, monkeypatch):
         with zipfile.ZipFile(file, "w") as archive:
             archive.writestr(f"{name}/Main.class", "")
         digest = hashlib.sha256(file.read_bytes()).hexdigest()
-        jars.append(Jar(group="com.example", artifact=name, version="1.0", sha256=digest, classes=(f"{name}.Main",)))
+        pin = {"version": "1.0", "sha256": digest, "earlier_versions": ("0.9",)}
+        jars.append(Jar(group="com.example", artifact=name, classes=(f"{name}.Main",), **pin))
         files.append(file)
     example = JavaClient(names=("example",), jars=tuple(jars), licence="the Example Licence")
     monkeypatch.setattr(clients, "CLIENTS", (*CLIENTS, example))
@@ -110,6 +112,17 @@ def test_other_version_in_the_folder_is_reported(jars, published, lib, tmp_path)
     lib.mkdir()
     (lib / "client-0.9.jar").write_bytes(published[0].read_bytes())
     assert "client-0.9.jar has classes of client-1.0.jar" in jars("--repository", (tmp_path / "repository").as_uri())
+
+
+@pytest.mark.parametrize("has_repository", [False, True])
+def test_failed_download_is_only_a_warning_if_an_earlier_release_filled_the_folder(jars, published, lib, has_repository):
+    options = ("--repository", (lib / "nothing").as_uri()) if has_repository else ()
+    lib.mkdir()
+    shutil.copy(published[0], lib / "client-0.9.jar")
+    assert "older client" not in jars(*options, code=1 if has_repository else 2)
+    shutil.copy(published[1], lib)
+    assert "keeps an older client" in jars(*options)
+    assert names(lib) == ["api-1.0.jar", "client-0.9.jar"]
 
 
 def test_password_is_sent_but_never_shown(jars, server, published):
@@ -178,6 +191,11 @@ def test_every_downloadable_jar_is_pinned():
     assert list(PINNED) == ["ibmmq", "artemis", "openwire"]
     for client in PINNED.values():
         assert all(jar.version and re.fullmatch("[0-9a-f]{64}", jar.sha256) for jar in client.jars)
+
+
+def test_tests_use_the_pinned_clients():
+    tested = {"ibmmq": versions.IBM_MQ_NEWEST, "artemis": versions.ARTEMIS_CLIENT, "openwire": versions.OPENWIRE_CLIENT}
+    assert {name: client.jars[0].version for name, client in PINNED.items()} == tested
 
 
 def digests(jar):
