@@ -18,6 +18,7 @@ import pytest
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.selector import compile_selector
+from tests.support.brokers.jms_providers import ARTEMIS_SELECTOR, fetch
 
 JAVA = Path(__file__).parent / "java"
 CASES = 1500
@@ -64,8 +65,7 @@ def _encoded(text: str) -> str:
 def evaluate_with_artemis(java: None, tmp_path_factory: pytest.TempPathFactory) -> Verdicts:
     """Compile SelectorPeer.java and return a function that evaluates a list of cases with Artemis in one process."""
     folder = tmp_path_factory.mktemp("artemis-selector")
-    _run("mvn", "-q", "-B", "-f", str(JAVA / "pom.xml"), "dependency:copy-dependencies", f"-DoutputDirectory={folder / 'lib'}")
-    classes = f"{folder / 'lib'}/*"
+    classes = f"{fetch(ARTEMIS_SELECTOR)}/*"
     _run("javac", "-cp", classes, "-d", str(folder), str(JAVA / "SelectorPeer.java"))
 
     def evaluate_all(cases: list[Case]) -> list[str]:

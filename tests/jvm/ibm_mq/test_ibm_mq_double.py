@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.jvm.deployment import Deployment
+from tests.support import versions
 from tests.support.brokers import ibm_mq_double
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -18,21 +19,20 @@ def test_cases_pass_on_ibm_mq_double(cases, tmp_path):
         assert "skipped" not in deployment.python("-m", "pytest", "-q", "--tb=short", *plugins, cases)
 
 
-def test_reduced_runtime_refuses_ebcdic_text_and_names_the_remedy(tmp_path):
-    program = """
-import jpype
+REFUSED = """
 from jmsclient import events
-from tests.jvm.ibm_mq.fixtures import put
-from tests.support.waiting import wait_until
 
 texts = []
 events.subscribe(lambda event: event.name == "receive_failed" and texts.append(event.text))
-put("GERMAN", "Größe".encode("cp273"), CodedCharSetId=273)
-consumer = session.create_consumer("GERMAN")
+put("EBCDIC", {body!r}, CodedCharSetId={ccsid})
+consumer = session.create_consumer("EBCDIC")
 wait_until(lambda: consumer.receive(0.1) or texts)
-print(texts[0])
+assert "character set {ccsid}, as this reduced runtime has no module jdk.charsets; set JAVA_HOME" in texts[0], texts
+"""
+DEAD_LETTERED_IF_DOUBTFUL = """
+import jpype
 
-# IBM's client has its own table for these. It differs from Java's in the second text, and lets the invalid third one pass.
+# IBM's table differs from Java's in the second text, and lets the invalid third one pass.
 bodies = [b"\\x0e\\x45\\x62\\x0f", b"\\x0e\\x43\\xa1\\x0f", b"\\xc1\\xfe"]
 for ccsid in (930, 5026):
     for body in bodies:
@@ -51,7 +51,21 @@ for letter in session.create_browser("DLQ"):
 for body in bodies[1:] * 2:
     assert bytes(jpype.JClass("IbmMqDouble").get("DLQ").data()).endswith(body)
 """
+
+
+def run_on_reduced_runtime(program, folder):
+    imports = "from tests.jvm.ibm_mq.fixtures import put\nfrom tests.support.waiting import wait_until\n"
     options = "-XX:TieredStopAtLevel=1 --limit-modules=java.se,jdk.unsupported,jdk.net,jdk.zipfs"
     variables = {"CLASSPATH": ibm_mq_double.classpath(), "PYTHONPATH": str(Path(__file__).parents[3])}
-    with Deployment(ibm_mq_double.URL, tmp_path, JMSCLIENT_JVM_OPTIONS=options, **variables) as deployment:
-        assert "character set 273, as this reduced runtime has no module jdk.charsets; set JAVA_HOME" in deployment.script(program)
+    with Deployment(ibm_mq_double.URL, folder, JMSCLIENT_JVM_OPTIONS=options, **variables) as deployment:
+        deployment.script(imports + program)
+
+
+def test_reduced_runtime_refuses_ebcdic_text_and_names_the_remedy(tmp_path):
+    run_on_reduced_runtime(REFUSED.format(body="Größe".encode("cp273"), ccsid=273), tmp_path)
+
+
+def test_reduced_runtime_misreads_no_japanese_text(tmp_path):
+    has_own_table = versions.IBM_MQ.startswith("9.")
+    program = DEAD_LETTERED_IF_DOUBTFUL if has_own_table else REFUSED.format(body=b"\x0e\x43\xa1\x0f", ccsid=930)
+    run_on_reduced_runtime(program, tmp_path)
