@@ -50,8 +50,9 @@ def download_client(name: str, folder: Path, repository: str | None, report: Cal
             _complete(folder, missing, repository, report)
     except OSError as error:
         raise JmsClientError(f"cannot put jars into {folder}: {describe_error(error)}") from error
-    for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in client.jars}):
-        if rival := next((jar for jar in client.jars if jar.classes and has_class([other], jar.classes[0])), None):
+    present = [jar for jar in client.jars if (folder / jar.file_name).exists()]
+    for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in present}):
+        if rival := next((jar for jar in present if jar.classes and has_class([other], jar.classes[0])), None):
             report(f"warning: {other} has classes of {rival.file_name}, and Java may mix them; keep only one of the two")
 
 

@@ -121,7 +121,7 @@ def test_failed_download_is_only_a_warning_if_an_earlier_release_filled_the_fold
     shutil.copy(published[0], lib / "client-0.9.jar")
     assert "older client" not in jars(*options, code=1 if has_repository else 2)
     shutil.copy(published[1], lib)
-    assert "keeps an older client" in jars(*options)
+    assert re.findall("warning: .*(keeps an older client|keep only one)", jars(*options)) == ["keeps an older client"]
     assert names(lib) == ["api-1.0.jar", "client-0.9.jar"]
 
 
