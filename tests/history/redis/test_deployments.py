@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -17,13 +18,16 @@ from jmsclient.events import Event
 from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
 from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
+from jmsclient.history.redis.servers import open_servers
 from jmsclient.history.redis.store import RedisHistory
+from jmsclient.history.redis.url import parse_address
 from tests.support.certificates import issue
 from tests.support.history import trust
 from tests.support.servers.redis import RedisServer, free_port, retry_until
 from tests.support.servers.redis_cluster import (
     cluster_url,
 )
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.real
 TRIGGER = "orders"
@@ -374,3 +378,25 @@ def test_invalid_url_error_shows_expected_format_without_password(url: str, expe
     with pytest.raises(ConfigurationError, match=expects) as raised:
         open_history(url)
     assert "s3cret" not in str(raised.value)
+
+
+# -- the size of the pool ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["single", "sentinel", "cluster"])
+@pytest.mark.parametrize(("query", "is_limited"), [("", False), ("?max_connections=100", True)])
+def test_pool_lends_over_100_connections_unless_the_url_limits_it(
+    request: pytest.FixtureRequest, start_redis: Start, kind: str, query: str, is_limited: bool
+) -> None:
+    if kind == "single":
+        url = start_redis().url
+    elif kind == "sentinel":
+        url = request.getfixturevalue("sentinel_setup")[0]
+    else:
+        url = cluster_url(request.getfixturevalue("cluster"))
+    with closing(open_servers(parse_address(url + query, TIMEOUT))) as servers, ExitStack() as borrowed:
+        retry_until(lambda: servers.pool("key"))  # the Sentinel may still be starting
+        pool = servers.pool("key")
+        with pytest.raises(redis.ConnectionError, match="Too many connections") if is_limited else nullcontext():
+            for _ in range(101):
+                borrowed.callback(pool.release, pool.get_connection())
