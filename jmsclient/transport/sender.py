@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
 from jmsclient.destination import Destination
-from jmsclient.errors import JmsClientError, TransactionRolledBackError, UnsupportedFeatureError
+from jmsclient.errors import ConnectionLostError, JmsClientError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.message import PlainContent
 
 KeepsWaiting = Callable[[Destination, float], bool]
@@ -19,6 +19,10 @@ class DuplicateIdError(TransactionRolledBackError):
 
 class UnsafeRepeatError(JmsClientError):
     """An unconfirmed send was not repeated, because the connected broker may not recognise it as a duplicate."""
+
+
+class SuspectedTooLargeError(ConnectionLostError):
+    """The broker closed the connection as it does for a message that is too large, and this send had the largest one."""
 
 
 class Receipt:

@@ -63,6 +63,11 @@ class SendBatch:
         return max(1, self.size // max(1, len(self.messages)))
 
     @property
+    def largest_size(self) -> int:
+        """The size in bytes of the largest encoded message."""
+        return max(len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in self.messages)
+
+    @property
     def finished(self) -> bool:
         return self.remaining == 0 or self.error is not None or (self.cancelled and self.in_flight == 0)
 
