@@ -8,40 +8,47 @@ import pytest
 
 from jmsclient import Delivery, InvalidDestinationError, Message, Queue, Topic, Worker, connect
 from jmsclient.outbox import Outbox
+from tests.support import versions
 from tests.support.brokers.artemis import BLIND
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.rule("IF-26")]
 
 
-def test_send_to_a_queue_with_a_topics_name_is_refused(artemis_url):
+def stored(connection, queue):
+    return connection.create_session().create_consumer(queue).receive(TIMEOUT).body
+
+
+def test_send_to_a_queue_with_a_topics_name_is_refused_or_reaches_a_new_queue(artemis_url):
+    """Artemis 2.54 and later create that queue."""
     name = "t" + secrets.token_hex(4)
     with connect(artemis_url) as connection, connection.create_session().create_consumer(Topic(name)) as subscriber:
         for _ in range(2):
-            with pytest.raises(InvalidDestinationError, match="not a queue but a topic"):
+            if versions.OLDEST:
+                with pytest.raises(InvalidDestinationError, match="not a queue but a topic"):
+                    connection.send(name, "order")
+            else:
                 connection.send(name, "order")
         connection.send(Topic(name), "news")
         assert subscriber.receive(TIMEOUT).body == "news"
+        assert versions.OLDEST or stored(connection, name) == "order"
 
 
-def test_send_to_a_queue_with_the_name_of_a_topic_without_subscribers_is_refused_or_stored(artemis_url):
+def test_send_to_a_queue_with_the_name_of_a_topic_without_subscribers_is_stored(artemis_url):
     name = "t" + secrets.token_hex(4)
     with connect(artemis_url) as connection:
         connection.administration.create_topic(name)
-        try:
-            connection.send(name, "order")
-        except InvalidDestinationError:
-            return
-        assert connection.create_session().create_consumer(name).receive(TIMEOUT).body == "order"
+        connection.send(name, "order")
+        assert stored(connection, name) == "order"
 
 
-def test_outbox_keeps_a_message_for_a_queue_with_a_topics_name(artemis_url, tmp_path, events):
+def test_outbox_keeps_a_message_for_a_subscriptions_queue(artemis_url, tmp_path, events):
     name = "t" + secrets.token_hex(4)
-    with connect(artemis_url) as connection, closing(Outbox(f"sqlite:{tmp_path}/shop.db")) as outbox:
+    with connect(artemis_url, client_id=name) as connection, closing(Outbox(f"sqlite:{tmp_path}/shop.db")) as outbox:
         outbox.create_tables()
-        subscriber = connection.create_session().create_consumer(Topic(name))
+        subscriber = connection.create_session().create_durable_consumer(Topic(name), "rates")
         with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
-            outbox.send(name, "order", connection=database)
+            outbox.send(f"{name}::{name}.rates", "order", connection=database)
         with subscriber, outbox.relay(connection):
             wait_until(lambda: any("not a queue but a topic" in event.text for event in events))
         assert outbox.backlog()

@@ -6,9 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from jmsclient.destination import Destination, Queue, Topic, display_name
-from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import Content
-from jmsclient.selector import compile_selector
+from jmsclient.transport.artemis_queues import ListedQueue, check_selectors
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
@@ -36,18 +35,16 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
     return None
 
 
+def find_queue(control: ArtemisControl, name: str) -> ListedQueue | None:
+    """Return the queue with this name, or None. Raises ConfigurationError if the user may not list queues."""
+    for queue in control.list_all("listQueues", "name", name):
+        return ListedQueue(queue["address"], is_subscription=queue["routingType"] != "ANYCAST", selector=queue.get("filter"))
+    return None
+
+
 def _check_stored(destination: Destination, queues: Sequence[Mapping[str, Any]], messages: Sequence[Content]) -> None:
     if any(queue.get("purgeOnNoConsumers") == "true" or queue.get("enabled") == "false" for queue in queues):
         raise NotAQueueError(
             f"{display_name(destination)} is disabled or purges itself without consumers, so it may discard a message"
         )
-    if not all(any(_matches(queue.get("filter"), message) for queue in queues) for message in messages):
-        raise NotAQueueError(f"{display_name(destination)} has a filter that may discard the message")
-
-
-def _matches(queue_filter: str | None, message: Content) -> bool:
-    try:
-        selector = compile_selector(queue_filter or None)
-    except InvalidSelectorError:
-        return False
-    return selector is None or selector(message)
+    check_selectors(destination, [queue.get("filter") for queue in queues], messages)

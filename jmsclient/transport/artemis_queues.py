@@ -1,0 +1,121 @@
+"""Checks a send to Artemis's `ADDRESS::QUEUE`, for every client of that broker.
+
+Artemis confirms and discards such a message if the queue is a subscription or belongs to another address.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final, Literal, NamedTuple
+
+from jmsclient.destination import Destination, display_name
+from jmsclient.errors import InvalidSelectorError
+from jmsclient.message import Content
+from jmsclient.selector import compile_selector
+from jmsclient.transport.contract import NotAQueueError
+
+SEPARATOR: Final = "::"
+LinkRole = Literal["browse", "subscribe", "send"]
+Probe = Callable[[LinkRole, str], str]
+"""Opens and closes an AMQP link to a name. Returns the broker's reason for refusing it, or an empty string."""
+
+# Artemis's texts for a refused AMQP link.
+OTHER_ADDRESS: Final = "does not exist for address"
+_OTHER_ROUTING_TYPE: Final = "Incorrect Routing Type"
+_OTHER_KIND: Final = ("not configured for queue", "not configured for topic", _OTHER_ROUTING_TYPE)
+_NO_QUEUE_TO_SEND_TO: Final = "AMQ119002"
+_FOUND_BUT_FORBIDDEN: Final = re.compile(r"permission='(BROWSE|CONSUME|SEND|CREATE_NON_DURABLE_QUEUE)'")
+"""Artemis checks these permissions only after it has checked the kind, and has created a missing queue or topic."""
+
+_WILDCARDS: Final = {"#": r"(\.[^.]*)*", "*": r"\.[^.]*"}
+_OLD_QUEUE_PREFIX: Final = "jms.queue."
+
+
+class ListedQueue(NamedTuple):
+    """What the broker reports about a queue."""
+
+    address: str
+    is_subscription: bool
+    selector: str | None
+
+
+class SubscriptionAsQueueError(NotAQueueError):
+    """`TOPIC::QUEUE` names a subscription, which only a send to a topic can reach."""
+
+    @classmethod
+    def of(cls, destination: Destination) -> SubscriptionAsQueueError:
+        """Create the error for this destination."""
+        return cls(
+            f"{display_name(destination)} is not a queue but a topic's subscription, so Artemis would discard the message; "
+            f"send to topic:///{destination.name}. To requeue into it, connect with management permissions or through artemis://"
+        )
+
+
+def check_listed(destination: Destination, queue: ListedQueue) -> None:
+    """Raise NotAQueueError unless a sender of the kind "queue" reaches this queue."""
+    check_address(destination, queue.address)
+    if queue.is_subscription:
+        raise SubscriptionAsQueueError.of(destination)
+
+
+def check_by_probing(destination: Destination, probe: Probe, find_queue: Callable[[str], ListedQueue | None]) -> bool:
+    """Do what `check_listed` does, even if `find_queue` may not list queues. Return False if the queue's kind stays unknown.
+
+    The first probe creates a missing queue, as a send would. No other queue is created, and no address changes its kind.
+    """
+    name = destination.name.partition(SEPARATOR)[2]
+    refusal = probe("browse", destination.name)
+    is_on_other_address = OTHER_ADDRESS in refusal
+    if not is_on_other_address:
+        if not was_found(refusal):
+            return True  # the broker refuses the sender too, and says why
+        if is_other_kind(probe("subscribe", destination.name)):
+            return True
+    if listed := find_queue(name):
+        check_listed(destination, listed)
+        return True
+    if is_on_other_address:
+        check_address(destination, name)  # a consumer with a wildcard names its queue like its address
+        return True
+
+    # A queue's bare name shows its kind, but leaves an empty address. Older brokers tell only a browser.
+    refusal = probe("send", name)
+    if _NO_QUEUE_TO_SEND_TO in refusal or _OTHER_ROUTING_TYPE in probe("browse", name):
+        raise SubscriptionAsQueueError.of(destination)
+    return "permission='CREATE_" not in refusal
+
+
+def check_address(destination: Destination, queue_address: str) -> None:
+    """Raise NotAQueueError unless `ADDRESS::QUEUE` reaches a queue that belongs to `queue_address`, which may have wildcards."""
+    address, _, name = destination.name.partition(SEPARATOR)
+    pattern = "".join(_WILDCARDS.get(word) or re.escape(f".{word}") for word in queue_address.split("."))
+    if not any(re.fullmatch(pattern, f".{spelling}") for spelling in (address, address.removeprefix(_OLD_QUEUE_PREFIX))):
+        raise NotAQueueError(
+            f"{display_name(destination)}: the queue {name!r} belongs to another address, so Artemis would discard the message; "
+            f"check the name before {SEPARATOR!r}"
+        )
+
+
+def check_selectors(destination: Destination, selectors: Sequence[str | None], messages: Sequence[Content]) -> None:
+    """Raise NotAQueueError if one of the messages matches none of the selectors of the destination's queues."""
+    if not all(any(_matches(selector, message) for selector in selectors) for message in messages):
+        raise NotAQueueError(f"{display_name(destination)} has a filter that may discard the message")
+
+
+def _matches(queue_filter: str | None, message: Content) -> bool:
+    try:
+        selector = compile_selector(queue_filter or None)
+    except InvalidSelectorError:
+        return False
+    return selector is None or selector(message)
+
+
+def was_found(refusal: str) -> bool:
+    """Return whether a probe has found its queue or topic."""
+    return not refusal or _FOUND_BUT_FORBIDDEN.search(refusal) is not None
+
+
+def is_other_kind(refusal: str) -> bool:
+    """Return whether a probe took a queue for a topic, or a topic for a queue."""
+    return any(text in refusal for text in _OTHER_KIND)
