@@ -10,9 +10,22 @@ import pytest
 
 import jmsclient
 from jmsclient_amqp.administration.queue_check import QueueCheck
+from tests.support.amqp.frame_monitor import Wiretap
 from tests.support.amqp.peer import Peer
 from tests.support.amqp.transport import Client
 from tests.support.brokers.proxy import Proxy
+
+
+@pytest.fixture(autouse=True)
+def wiretap(request: pytest.FixtureRequest) -> Iterator[Wiretap | None]:
+    """Check the frames that the client writes in the tests of the engine and the links, and in those with a scripted peer."""
+    is_watched = request.path.parent.name in ("engine", "links") or "peer" in request.fixturenames
+    if not is_watched or request.node.get_closest_marker("real"):
+        yield None
+        return
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        yield (wiretap := Wiretap(monkeypatch))
+    assert wiretap.violations()[:5] == [], "the client broke a rule of AMQP 1.0"
 
 
 @pytest.fixture(params=["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"], scope="module")

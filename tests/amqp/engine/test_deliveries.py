@@ -23,6 +23,7 @@ from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Disposition, Flow, Transfer
 from jmsclient_amqp.primitives import Described, described, encode_list, uint, ulong
 from tests.support.amqp.engine_pair import Pair, bodies, raw, settle_all
+from tests.support.amqp.frame_monitor import Wiretap
 
 
 def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None:
@@ -184,7 +185,8 @@ def test_settlement_without_state_yields_empty_outcome() -> None:
     assert [result.outcome for result in link.take_outcomes()] == [PeerOutcome(0)]
 
 
-def test_transactional_transfers_carry_transaction_state() -> None:
+def test_transactional_transfers_carry_transaction_state(wiretap: Wiretap) -> None:
+    wiretap.allowed.add("transaction")  # none is declared
     pair = Pair(server={"max_frame": 600})
     link, _ = pair.sender(credit=100)
     link.send([b"small", b"x" * 2000], transactional(b"tx"))
