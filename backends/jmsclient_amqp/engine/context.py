@@ -50,7 +50,12 @@ class SessionContext(Protocol):
     remote: Begin | None
     remote_channel: int
     next_number: int
+    first_discarded: int | None
     dispositions: Dispositions
+
+    @property
+    def has_blocked_transfers(self) -> bool:
+        """Whether transfers are waiting for the peer's window."""
 
     def write(self, performative: Performative) -> None:
         """Send a frame on this session's channel."""

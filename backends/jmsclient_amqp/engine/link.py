@@ -32,6 +32,8 @@ class Link(AmqpEndpoint):
         """The peer's attach performative, once it has arrived."""
         self.condition: Condition | None = None
         """The error condition from the peer's detach or from its protocol violation, if any."""
+        self.detached = False
+        """Whether the peer has sent a detach. A link also closes, without one, when its session ends."""
         self.closed = False
         """Whether the peer's detach had the closed flag set."""
         self.durable = False
@@ -100,8 +102,9 @@ class Link(AmqpEndpoint):
             self.session.engine.add_event(EventType.CLOSED, self)
 
     def flow(self, **state: Any) -> None:
-        """Send a flow frame with this link's handle, its delivery-count and the fields in `state`."""
-        self.session.flow(handle=self.handle, delivery_count=self.count & MASK, **state)
+        """Send a flow frame with this link's handle, its delivery-count and the fields in `state`, unless the link is closed."""
+        if self.local_state is OPEN:
+            self.session.flow(handle=self.handle, delivery_count=self.count & MASK, **state)
 
     # -- incoming frames --------------------------------------------------------------------------------------------
 
@@ -119,9 +122,14 @@ class Link(AmqpEndpoint):
         """Handle the peer's flow frame for this link."""
         raise NotImplementedError
 
+    def may_have_crossed(self, detach: Detach) -> bool:
+        """Return whether a transfer of this link may reach the peer after the peer has sent `detach`."""
+        return False
+
     def on_detach(self, detach: Detach) -> None:
         """Handle the peer's detach, and respond to it if this side has not detached yet."""
         self.advance_remote(FrameRole.CLOSES)
+        self.detached = True
         self.closed = detach.closed
         if not self.failed:
             self.condition = detach.error

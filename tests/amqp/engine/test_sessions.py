@@ -72,8 +72,8 @@ def test_delivery_numbers_are_unique_across_sessions() -> None:
     """The peer numbers deliveries per session. A late settlement must not match a message of another session."""
     pair = Pair()
     numbers: list[int] = []
-    for _ in range(3):
-        link, other = pair.receiver(credit=5)
+    for name in "abc":
+        link, other = pair.receiver(name=name, credit=5)
         other.send([b"a", b"b"])
         pair.run()
         numbers += [run.first for run in link.take().runs]
@@ -93,6 +93,62 @@ def test_simultaneous_end_discards_transfers_in_flight() -> None:
     assert session.fully_closed
     assert other.session.fully_closed
     assert link.fully_closed
+
+
+def test_nothing_is_written_after_end() -> None:
+    pair = Pair()
+    session, _ = pair.session()
+    sender, _ = pair.sender(session, credit=5)
+    receiver, other = pair.receiver(session, credit=5)
+    other.send([b"a"])
+    pair.run()
+    session.end()
+    assert sender.credit == 0
+    settle_all(receiver)
+    receiver.grant(1)
+    session.sender("late", Source("late"), Target("queue"))
+    assert [type(performative) for _, performative, _ in frames(take_output(pair.client))] == [End]
+
+
+def test_detached_link_has_no_credit_and_writes_no_flow() -> None:
+    pair = Pair()
+    link, other = pair.sender(credit=5)
+    other.close()
+    pair.run()
+    link.flow(echo=True)
+    assert (link.credit, take_output(pair.client)) == (0, b"")
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_session_ends_if_a_transfer_may_have_crossed_the_detach(is_confirmed: bool) -> None:
+    """The outcomes that follow the detach are still reported."""
+    pair = Pair()
+    session, _ = pair.session()
+    session.ends_at_crossed_detach = True
+    late, deleted = pair.sender(session, "late", credit=5)
+    healthy, other = pair.sender(session, "healthy", credit=5)
+    late.send([b"a"])
+    healthy.send([b"b", b"c"])
+    pair.run()
+    if is_confirmed:
+        settle_all(deleted)
+    deleted.close()
+    settle_all(other)
+    pair.run()
+    assert session.fully_closed is not is_confirmed
+    assert [run.deliveries for run in healthy.take_outcomes()] == [2]
+
+
+def test_disposition_does_not_overtake_a_transfer_that_waits_for_the_window() -> None:
+    pair = Pair()
+    session, other = pair.session()
+    link, _ = pair.sender(session, credit=5)
+    session._peer_window = 0
+    link.abandon(link.send([b"a"]), 1)
+    assert take_output(pair.client) == b""
+    other.end()
+    pair.run()
+    assert session.first_discarded == 0
 
 
 def test_end_from_peer_is_answered() -> None:
