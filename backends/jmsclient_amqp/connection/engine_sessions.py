@@ -61,6 +61,14 @@ class EngineSessions:
         session.owner = owner
         return session
 
+    def replace(self, ended: Session, owner: Any) -> Session:
+        """Return a session in place of `ended`. It may use the freed channel even while a round trip uses the reserved one."""
+        if self.shared or not ended.fully_closed:
+            return self.begin(owner)
+        session = self._engine.session()
+        session.owner = owner
+        return session
+
     def leave(self, owner: Any) -> None:
         """Stop forwarding the shared session's events to `owner`."""
         self._owners.pop(owner, None)

@@ -119,6 +119,11 @@ class SentRun:
         self.remaining = count
         """The number of messages without an outcome."""
 
+    def mark_unwritten_from(self, number: int) -> None:
+        """Record that the deliveries from `number` on never left the engine, so that they are reported as unsent."""
+        if number < self.number + self.count:
+            self.batch.written = min(self.batch.written, self.index + max(0, number - self.number))
+
 
 def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, exchange: bool = False) -> JmsClientError:
     """Return the error for a failed batch. A SendError lists the confirmed, in-doubt and unsent messages."""
