@@ -1,0 +1,65 @@
+"""Tells an operator how to requeue a message on the queue of a wildcard consumer, if Artemis refuses that queue's name.
+
+Artemis 2.55 and later accept no send to a wildcard such as `orders.#`. They accept `orders.eu::orders.#`, which names the queue
+through an address that matches it, and gives the other queues of that address no copy. A dead letter does not record its address.
+A send can create the address, so the operator chooses it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from jmsclient.destination import Destination, Queue, display_name
+from jmsclient.errors import JmsClientError
+from jmsclient.jms.connection import Connection
+from jmsclient.system.shell import quote_argument
+
+_WILDCARD_REFUSED: Final = "AMQ229260"
+"""The code with which Artemis refuses a send to a wildcard, for every kind of client."""
+_WILDCARD: Final = re.compile(r"[#*]")
+_PLACEHOLDER: Final = "NAME"
+
+
+class WildcardAdvice:
+    """Finds the name to suggest for each refused wildcard once."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._suggestions: dict[str, str] = {}
+
+    def explain(self, target: Destination, error: JmsClientError, advice: str) -> str | None:
+        """Return the reason and the remedy if `error` refuses `target` as a wildcard. The name to use follows `advice`."""
+        queue = target.name.rpartition("::")[2]
+        if _WILDCARD_REFUSED not in str(error) or not isinstance(target, Queue) or not _WILDCARD.search(queue):
+            return None
+        if queue not in self._suggestions:
+            self._suggestions[queue] = self._suggest(queue)
+        return f"Artemis refuses a send to a wildcard; to reach only that queue, {advice} {self._suggestions[queue]}"
+
+    def _suggest(self, wildcard: str) -> str:
+        if (address := self._listed_address(wildcard)) is not None:
+            return _argument(address, wildcard)
+        example = _argument(_WILDCARD.sub(_PLACEHOLDER, wildcard), wildcard)
+        return f"{example} (replace {_PLACEHOLDER} to name an existing address, or the broker may create this one)"
+
+    def _listed_address(self, wildcard: str) -> str | None:
+        """Return an address with a queue that matches the wildcard, or None if there is none or the user may not list them."""
+        try:
+            destinations = self._connection.administration.destinations()
+        except JmsClientError:
+            return None
+        addresses = (queue.name.partition("::")[0] for queue in destinations if isinstance(queue, Queue))
+        return next((address for address in addresses if _matches(wildcard, address)), None)
+
+
+def _matches(wildcard: str, address: str) -> bool:
+    """Return whether a plain address matches a wildcard, in which `*` is one word and `#` is any number of words."""
+    words = {"*": r"\.[^.]+", "#": r"(\.[^.]+)*"}
+    shortest = re.sub(r"#(\.#)+", "#", wildcard)  # a message can name the wildcard, and a run of `#` would make the match slow
+    pattern = "".join(words.get(word) or re.escape(f".{word}") for word in shortest.split("."))
+    return not _WILDCARD.search(address) and re.fullmatch(pattern, f".{address}") is not None
+
+
+def _argument(address: str, wildcard: str) -> str:
+    return quote_argument(display_name(Queue(f"{address}::{wildcard}")), "ADDRESS::WILDCARD")
