@@ -4,6 +4,7 @@
 # unpacks that of Debian unstable in the same layout, which needs apt, patchelf and x86-64, and fails once Debian has moved on.
 set -euo pipefail
 prefix=$(realpath --canonicalize-missing "${1:?usage: .ci/rabbitmq43.sh FOLDER}")
+version=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && python3 -c "from tests.support import versions; print(versions.RABBITMQ_NEWEST)")
 
 # Runs apt-get with lists of its own, so that the machine's packages stay as they are.
 unstable_apt() {
@@ -25,7 +26,7 @@ unpack_from_debian() {
     rm -r apt
 
     server=$(echo "$root"/usr/lib/rabbitmq/lib/rabbitmq_server-*)
-    [[ $server == *_server-4.3.* ]] || { echo "Debian unstable has ${server##*/}, not 4.3" >&2; exit 1; }
+    [[ $server == *_server-"$version".* ]] || { echo "Debian unstable has ${server##*/}, not $version" >&2; exit 1; }
     ln -s "$server" lib/rabbitmq
     ln -s "$erlang"/erts-*/bin bin
     for program in beam.smp epmd erl_child_setup erlexec escript inet_gethost; do  # they need unstable's C library
@@ -37,8 +38,8 @@ unpack_from_debian() {
 [ ! -e "$prefix/.complete" ] || exit 0
 [ ! -e "$prefix" ] || { echo "$prefix holds no complete installation; remove it, or name a new folder" >&2; exit 1; }
 trap '[ -e "$prefix/.complete" ] || rm -rf "$prefix"' EXIT
-if ! micromamba create -qy -p "$prefix" --override-channels -c conda-forge rabbitmq-server=4.3 >/dev/null 2>&1; then
-    echo "RabbitMQ 4.3 cannot be installed from conda-forge; trying Debian unstable"
+if ! micromamba create -qy -p "$prefix" --override-channels -c conda-forge "rabbitmq-server=$version" >/dev/null 2>&1; then
+    echo "RabbitMQ $version cannot be installed from conda-forge; trying Debian unstable"
     rm -rf "$prefix"
     unpack_from_debian
 fi

@@ -15,6 +15,8 @@ import pytest
 
 QUICK = "not real and not slow"
 NO_QUICK_TESTS = re.compile(r"^pytestmark = .*\bmark\.(real|slow)\b", re.MULTILINE)
+SELECTABLE_FIXTURES = frozenset({"artemis", "artemis_url", "classic", "classic_url", "shipped_artemis", "shipped_classic"})
+"""Fixtures whose names `-k` also matches, so that it finds every test of these brokers."""
 
 VARIANTS = {
     "broker_j": "artemis",
@@ -157,5 +159,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     expensive = {item.nodeid: item for item in items if item.get_closest_marker("real") or item.get_closest_marker("slow")}
     all_ids = set(expensive)
     for test_id, item in expensive.items():
+        item.extra_keyword_matches.update(SELECTABLE_FIXTURES.intersection(item.fixturenames))
         if is_repetition(test_id, all_ids):
             item.add_marker(pytest.mark.full)

@@ -21,7 +21,9 @@ PROGRAMS = Path("/usr/lib/postgresql")
 
 
 def postgresql_programs() -> Path | None:
-    """Return the folder that contains the newest initdb and postgres, or None if PostgreSQL is not installed."""
+    """Return the folder with initdb and postgres: JMSCLIENT_TEST_POSTGRESQL_BIN, or else the newest installed one, or None."""
+    if configured := os.environ.get("JMSCLIENT_TEST_POSTGRESQL_BIN"):
+        return Path(configured)
     folders = sorted(PROGRAMS.glob("*/bin"), key=lambda folder: float(folder.parent.name)) if PROGRAMS.is_dir() else []
     if folders:
         return folders[-1]
