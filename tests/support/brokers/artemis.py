@@ -178,6 +178,7 @@ class Artemis(EmbeddedArtemis):
         return name
 
     def prepare(self) -> None:
+        need("java")
         self.tls_port = free_port()
         self.certificates = make_certificates(self.folder / "tls", self.user)
         tls = _TLS.format(folder=self.certificates, password=STORE_PASSWORD)
