@@ -32,3 +32,12 @@ def test_qpid_jms_confirms_each_send():
     values = []
     generic.GenericProfile().configure(SimpleNamespace(setForceSyncSend=values.append))
     assert values == [True]
+
+
+@pytest.mark.parametrize(("provider", "waits"), [("QpidJMS", True), ("HornetQ", False), (None, False)])
+def test_only_qpid_jms_gets_short_timed_receives(provider, waits):
+    profile = generic.GenericProfile()
+    profile.configure(SimpleNamespace())  # a pool's factory has none of the client's settings
+    profile.connected(SimpleNamespace(getMetaData=lambda: SimpleNamespace(getJMSProviderName=lambda: provider)))
+    assert profile.short_waits_keep_order == waits
+    assert not generic.GenericProfile().short_waits_keep_order
