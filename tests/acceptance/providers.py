@@ -6,6 +6,7 @@ from pathlib import Path
 
 from jmsclient import connect
 from jmsclient.history import open_history
+from tests.acceptance.scenes.addresses import ARTEMIS, ARTEMIS_OVER_AMQP
 from tests.acceptance.scenes.sending import NO_SCHEDULER
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
@@ -56,7 +57,10 @@ _SPECIAL_QUEUES = {
 _ACTIVEMQ_CLIENTS = {ArtemisCore.name, ArtemisCluster.name, ClassicOpenWire.name, "strict_core"}
 # Only the clients of Artemis and Classic are known to talk to a broker that assigns groups.
 _WITHOUT_GROUPS = set(PROVIDERS) - {*_ACTIVEMQ_CLIENTS, WildFly.name}
+_AMQP_TO_ARTEMIS = {Artemis.name, ShippedArtemis.name, "strict_amqp"}
 EXCEPTIONS = {
+    f"needs {ARTEMIS}": set(PROVIDERS) - {*_AMQP_TO_ARTEMIS, ArtemisCore.name, ArtemisCluster.name, "strict_core"},
+    f"needs {ARTEMIS_OVER_AMQP}": set(PROVIDERS) - _AMQP_TO_ARTEMIS,
     "needs message groups in a Java client": _WITHOUT_GROUPS,
     "a group's messages overlap without order_by, and the trigger warns": _WITHOUT_GROUPS,
     **{

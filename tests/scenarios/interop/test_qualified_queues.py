@@ -1,0 +1,91 @@
+"""A send to Artemis's `ADDRESS::QUEUE` is stored in that queue or refused, through every client and for every user."""
+
+import json
+import secrets
+import subprocess
+import sys
+
+import pytest
+
+from jmsclient import connect
+from tests.support.brokers.artemis import VISITOR
+from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, QPID_JMS_CLIENT, fetch, jvm_url
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600), pytest.mark.rule("IF-26")]
+QUEUE, SUBSCRIPTION, ON_FIRST_USE = {"routing-type": "ANYCAST"}, {"routing-type": "MULTICAST"}, {"auto-created": True}
+CASES = {  # whether the message is stored, and the settings of the target and of the address's other queue
+    "subscription": (False, SUBSCRIPTION, None),
+    "subscription beside a queue": (False, SUBSCRIPTION, QUEUE),
+    "automatic subscription beside a queue": (False, SUBSCRIPTION | ON_FIRST_USE, QUEUE),
+    "queue of another address": (False, QUEUE | {"address": "elsewhere"}, QUEUE),
+    "queue": (True, QUEUE, QUEUE),
+    "queue beside a subscription": (True, QUEUE, SUBSCRIPTION),
+    "automatic queue beside a subscription": (True, QUEUE | ON_FIRST_USE, SUBSCRIPTION),
+    "missing queue": (True, None, None),
+}
+SEND = """
+import sys, jmsclient
+with jmsclient.connect(sys.argv[1], request_timeout=120) as connection:
+    for queue in sys.argv[2:]:
+        try:
+            connection.send(queue, "rate")
+            print("stored")
+        except jmsclient.InvalidDestinationError:
+            print("refused")
+"""
+
+
+@pytest.fixture(scope="module", params=["amqp", "amqp-visitor", "core-visitor", "qpid_jms"])
+def url(request, artemis):
+    if request.param == "qpid_jms":
+        factory = {"factory": "org.apache.qpid.jms.JmsConnectionFactory", "set.remoteURI": f"amqp://127.0.0.1:{artemis.port}"}
+        return jvm_url(artemis, {"classpath": fetch(QPID_JMS_CLIENT), **factory})
+    url = artemis.url.replace(artemis.user, VISITOR, 1) if "visitor" in request.param else artemis.url
+    return f"{url.replace('amqp:', 'artemis:', 1)}?classpath={fetch(ARTEMIS_CLIENT)}" if "core" in request.param else url
+
+
+class Address:
+    """A new address, with the queue `target` and a second one that has the address's name."""
+
+    def __init__(self, connection, target, other):
+        self._control = connection.administration._control
+        self.name = f"a{secrets.token_hex(4)}"
+        self.target = f"{self.name}-target"
+        self.full_name = f"{self.name}::{self.target}"
+        for name, settings in ((self.target, target), (self.name, other)):
+            if settings:
+                definition = {"name": name, "address": self.name, "auto-create-address": True, **settings}
+                self._control.call("broker", "createQueue", json.dumps(definition))
+
+    def depths(self):
+        queues = self._control.list_all("listQueues")
+        return {queue["name"]: int(queue["messageCount"]) for queue in queues if queue["name"].startswith(self.name)}
+
+
+def python(*arguments):
+    """Run Python in a new process, because a process can start Java only once."""
+    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False)
+
+
+def test_send_is_stored_or_refused_and_creates_no_other_queue(url, artemis):
+    with connect(artemis.url) as connection:
+        addresses = [Address(connection, target, other) for _, target, other in CASES.values()]
+        done = python("-c", SEND, url, *(address.full_name for address in addresses))
+        assert done.returncode == 0, done.stderr
+        for (case, (is_stored, _, other)), address, outcome in zip(CASES.items(), addresses, done.stdout.split(), strict=True):
+            depths = {address.target: int(is_stored)} | ({address.name: 0} if other else {})
+            assert (outcome, address.depths()) == ("stored" if is_stored else "refused", depths), case
+
+
+@pytest.mark.parametrize("selector", ["x IS NULL", "x = 1"])
+def test_dead_letter_reaches_the_subscription_or_stays(url, artemis, selector):
+    with connect(artemis.url) as connection:
+        address = Address(connection, SUBSCRIPTION | {"filter-string": selector}, QUEUE)
+        errors = f"{address.name}-errors"
+        assert python("-c", SEND, url, errors).stdout == "stored\n"
+        done = python(
+            "-m", "jmsclient", "dead-letters", "retry", "--all", "--url", url, "--queue", errors, "--to", address.full_name
+        )
+        can_read_selector = url.startswith("artemis:") or (url.startswith("amqp:") and VISITOR not in url)
+        moved = int(can_read_selector and selector == "x IS NULL")
+        assert (done.returncode, address.depths()) == (1 - moved, {address.target: moved, address.name: 0, errors: 1 - moved})
