@@ -34,11 +34,12 @@ def content(name: str) -> PlainContent:
 
 
 class Scenario:
-    """One session sends to healthy queues and to queues that are deleted, while it consumes from another queue."""
+    """One session sends to healthy queues and to queues that are deleted, while a consumer receives from another queue."""
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
-        self.is_strict = random.random() < 0.75
+        self.provider = random.choice(("rabbitmq", "rabbitmq", "broker-j", "generic"))
+        self.is_strict = self.provider != "generic"
         self.ends_sessions = random.random() < 0.2
         """Whether the broker also ends sessions without a cause. Any send may then fail."""
         self.window = random.choice((1, WIDE_WINDOW, WIDE_WINDOW))
@@ -49,11 +50,14 @@ class Scenario:
             window=self.window,
             channel_max=2 if self.is_at_limit else 255,
         )
-        self.connection = SteppedConnection(self.broker, "rabbitmq" if self.is_strict else "generic", random)
+        self.connection = SteppedConnection(self.broker, self.provider, random)
         self.connection.run()
         self.session = self.connection.transport.open_session(transacted=False, deadline=None)
         self.sink = RecordingSink()
-        self.session.open_receiver(ReceiverSpec(destination=Queue("in")), self.sink, None).request(100)
+        # On Broker-J, a receiver would end with the senders' AMQP session.
+        transport = self.connection.transport
+        consuming = transport.open_session(transacted=False, deadline=None) if self.provider == "broker-j" else self.session
+        consuming.open_receiver(ReceiverSpec(destination=Queue("in")), self.sink, None).request(100)
         self.senders: dict[str, Sender] = {}
         self.delivered: list[str] = []
         self.confirmed: list[str] = []
@@ -68,7 +72,7 @@ class Scenario:
         for number in range(4):
             self.connection.actions += self.actions_around_deletion(f"replies-{number}")
         self.connection.run()
-        if self.is_strict or not self.ends_sessions:
+        if self.provider == "rabbitmq" or not self.ends_sessions:
             self.check_survival()
         self.check_reports()
         if self.window == WIDE_WINDOW:
@@ -207,10 +211,11 @@ def test_deleted_queue_costs_only_messages_that_were_already_written(first_seed:
             raise
 
 
+@pytest.mark.parametrize("provider", ["rabbitmq", "broker-j"])
 @pytest.mark.parametrize("error", [NULL, condition("amqp:session:unattached-handle"), condition("amqp:internal-error")])
-def test_broker_that_ends_every_session_causes_no_loop(error: bytes) -> None:
+def test_broker_that_ends_every_session_causes_no_loop(error: bytes, provider: str) -> None:
     broker = DeletingBroker(is_strict=True, credit=10, window=WIDE_WINDOW)
-    connection = SteppedConnection(broker, "rabbitmq", Random(0))
+    connection = SteppedConnection(broker, provider, Random(0))
     session = connection.transport.open_session(transacted=False, deadline=None)
     session.open_sender(Queue("orders"), None).send([content("ID:1")], room_deadline=None, confirm_timeout=None)
     broker.ends_at_attach = error

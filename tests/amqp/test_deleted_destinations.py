@@ -70,8 +70,13 @@ def test_sends_to_deleted_exchange_harm_no_later_send(request, name, events, bro
 
 
 @pytest.mark.parametrize("outbox", [False, True])
-def test_late_replies_harm_no_later_reply(rabbitmq42_url, start_proxy, name, events, outbox):
-    proxy = start_proxy(rabbitmq42_url)
+@pytest.mark.parametrize("broker", ["broker_j", "rabbitmq42"])
+def test_late_reply_harms_no_later_reply(request, start_proxy, name, events, broker, outbox):
+    url = request.getfixturevalue(f"{broker}_url")
+    if broker == "broker_j":
+        with connect(url) as connection:
+            connection.administration.create_queue(name)
+    proxy = start_proxy(url)
     worker = Worker(proxy.url, history="memory:")
 
     @worker.trigger(name, prefetch=10, outbox=outbox)
@@ -81,7 +86,7 @@ def test_late_replies_harm_no_later_reply(rabbitmq42_url, start_proxy, name, eve
             abandoned.delete()
         delivery.reply(article)
 
-    with connect(rabbitmq42_url) as connection, worker:
+    with connect(url) as connection, worker:
         session = connection.create_session()
         abandoned, replies = session.create_temporary_queue(), session.create_temporary_queue()
         consumer = session.create_consumer(replies)
