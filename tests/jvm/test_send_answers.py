@@ -7,6 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import Queue
+from jmsclient.aio.sending import Sending, send_batch
+from jmsclient.concurrency.waits import run_blocking
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -15,7 +17,7 @@ from jmsclient.errors import (
     TransactionInDoubtError,
     TransactionRolledBackError,
 )
-from jmsclient.jms.sending.send_errors import SendFailure, classify
+from jmsclient.jms.sending.send_errors import SendFailure, classify, is_outage
 from jmsclient.message.commit_groups import GroupedContent
 from jmsclient.outbox.records import to_record
 from jmsclient.outbox.sender import BatchSender
@@ -206,6 +208,47 @@ def test_other_calls_do_not_wait_for_a_rejected_one(broker):
     timeline.pause(1)
     assert [type(call.error) for call in done if call.error] == [SendInDoubtError] * 2
     assert len(broker.arrived) == len(done) - 2 == number + 3
+
+
+class TaskSend:
+    """Stands in for `Sending`, which needs an event loop."""
+
+    message_id = Sending.message_id
+
+    def __init__(self, text):
+        self._content, self._error = line(text), None
+
+
+def send_from_tasks(broker, texts, after_attempt=lambda: None):
+    """Merge the sends as `jmsclient.aio` does. Return their errors by text, and the number of messages in all attempts."""
+    sender, attempted = opened(broker), []
+    sends = list(map(TaskSend, texts))
+
+    def transmit(contents):
+        attempted.extend(contents)
+        try:
+            return [receipt.message_id for receipt in send(sender, contents)]
+        finally:
+            after_attempt()
+        yield
+
+    run_blocking(send_batch(sends, transmit, CAPABILITIES))
+    return {sending._content.body(): sending._error for sending in sends if sending._error}, len(attempted)
+
+
+@pytest.mark.parametrize("rejected", [{5}, {0, 1, 39}, {5, 7, 8, 20}, set(range(40))])
+def test_other_tasks_do_not_fail_with_a_rejected_one(broker, rejected):
+    texts = [f"bad{number}" if number in rejected else str(number) for number in range(40)]
+    errors, attempted = send_from_tasks(broker, texts)
+    assert (broker.arrived, list(errors)) == ([text for text in texts if text.isdigit()], [f"bad{n}" for n in sorted(rejected)])
+    assert attempted <= 3 * len(texts)
+
+
+def test_tasks_behind_a_rejection_fail_together_at_an_outage(broker):
+    errors, attempted = send_from_tasks(broker, ["a", "bad", "b", "c", "d"], lambda: broker.commit_faults.append("after"))
+    assert (broker.arrived, attempted) == (["a", "b"], 6)
+    assert [text for text, error in errors.items() if is_outage(error)] == ["b", "c", "d"]
+    assert [text for text, error in errors.items() if error.in_doubt] == ["b"]
 
 
 def test_outbox_rows_wait_only_for_a_rejected_row_of_their_own_key(broker):

@@ -5,6 +5,7 @@ from contextlib import ExitStack, nullcontext
 from functools import partial
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -162,7 +163,9 @@ class Handlers:
 
     def __init__(self, broker):
         self.broker, self.session, self.done = broker, None, []
-        resources = SimpleNamespace(run=lambda target, _: broker.timeline.thread(target).start(), refusals=set())
+        resources = SimpleNamespace(
+            run=lambda target, _: broker.timeline.thread(target).start(), refusals=set(), connections=Mock()
+        )
         self.queue = SendQueue("split", broker.timeline, resources, lambda _: {}, self._send, lambda: SendMode.PIPELINED)
 
     def _send(self, _, contents, deadline, terms):

@@ -21,6 +21,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
     UnsupportedFeatureError,
 )
+from jmsclient.transport.capabilities import Capabilities
 
 
 class SendFailure(Enum):
@@ -74,9 +75,13 @@ def is_outage(error: BaseException) -> bool:
     return isinstance(error, ConnectionLostError | RequestTimeoutError)
 
 
-def ends_at_rejection(error: BaseException) -> bool:
-    """Return whether the broker rejected the first unsent message, for a backend with `refusal_ends_send`."""
-    return isinstance(error, SendError) and bool(error.unsent) and classify(error) is SendFailure.REJECTED
+def ends_at_rejection(error: BaseException | None, capabilities: Capabilities) -> bool:
+    """Return whether the broker rejected the first unsent message, and the others were not tried.
+
+    A caller that has merged independent messages into that send must send the others without it.
+    """
+    is_rejection = isinstance(error, SendError) and bool(error.unsent) and classify(error) is SendFailure.REJECTED
+    return is_rejection and capabilities.refusal_ends_send
 
 
 def is_rollback_by_broker(error: BaseException | None) -> bool:

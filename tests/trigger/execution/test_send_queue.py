@@ -24,6 +24,7 @@ KNOWN = TransactionRolledBackError("the broker did not commit (failed: Duplicate
 LOST = TransactionRolledBackError("the connection was lost before the commit")
 LOST.__cause__ = ConnectionLostError()
 UNCONFIRMED = object()
+CONNECTIONS = SimpleNamespace(capabilities=SimpleNamespace(refusal_ends_send=False))
 
 
 def send_calls(calls, faults=(), attempts=None, room=100):
@@ -49,7 +50,7 @@ def send_calls(calls, faults=(), attempts=None, room=100):
             known.update(() if terms.atomic else duplicate_id)
         known.update(ids)
 
-    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set(), connections=CONNECTIONS)
     queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.ATOMIC)
     publications = [
         Publication([OutgoingMessage(order, OUT, line(word, word[0], word)) for order in call.split("|") for word in order.split()])
@@ -134,7 +135,7 @@ def test_call_with_a_permanent_refusal_does_not_end_the_batching_of_calls_ahead(
         if "large" in attempts[-1]:
             raise MessageTooLargeError("too large")
 
-    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set(), connections=CONNECTIONS)
     queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
     submit("large a1 a2")
     threads.get_nowait()()
@@ -158,7 +159,7 @@ def test_call_that_is_withdrawn_during_its_attempt_ends_once(force, fault, resul
         if fault is not None:
             raise fault
 
-    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set(), connections=CONNECTIONS)
     queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
     queue.submit(publications, done.append)
     threads.get_nowait()()
@@ -174,7 +175,7 @@ def test_failing_send_in_a_history_transaction_fails_its_whole_batch(monkeypatch
             raise SendError("rejected")
         arrived.extend(contents)
 
-    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set())
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set(), connections=CONNECTIONS)
     queue = SendQueue("book", SystemClock(), resources, lambda publication: {}, send, lambda: SendMode.PIPELINED)
     publication = Publication([OutgoingMessage(word, OUT, line(word, word, word)) for word in ("bad", "good")])
     publication.in_transaction = True
