@@ -251,6 +251,13 @@ def test_tasks_behind_a_rejection_fail_together_at_an_outage(broker):
     assert [text for text, error in errors.items() if error.in_doubt] == ["b"]
 
 
+def test_slow_answers_do_not_cause_a_test_of_the_connection(broker, monkeypatch):
+    sender, broker.latency = opened(broker), 0.2
+    monkeypatch.setattr(sender._context, "is_alive", lambda: pytest.fail("this costs two round trips"))
+    send(sender, "a b")
+    assert broker.arrived == ["a", "b"]
+
+
 def test_outbox_rows_wait_only_for_a_rejected_row_of_their_own_key(broker):
     session, sender = broker.session(), opened(broker)
     connection = SimpleNamespace(capabilities=CAPABILITIES)
