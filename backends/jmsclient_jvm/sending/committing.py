@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
@@ -15,7 +16,7 @@ from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeou
 from jmsclient.message import PlainContent
 from jmsclient.message.commit_groups import divide_single_group, group_end
 from jmsclient.transport.contract import Receipt
-from jmsclient.transport.replies import concerns_temporary, note_temporary
+from jmsclient.transport.replies import note_temporary
 from jmsclient.transport.sender import DuplicateIdError
 from jmsclient_jvm.errors import SendRefusedAtCommitError, SendRejectedError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt
@@ -25,6 +26,15 @@ from jmsclient_jvm.sending.producer import JavaProducer
 from jmsclient_jvm.slot import Slot
 
 RETRY_INTERVAL = 0.05
+
+
+class _SendProgress(NamedTuple):
+    """The arguments of one `send`, and the receipts of the messages that it has committed so far."""
+
+    messages: list[PlainContent]
+    room_deadline: float | None
+    confirm_timeout: float | None
+    receipts: list[Receipt]
 
 
 class CommittingSender(JvmSender):
@@ -37,22 +47,18 @@ class CommittingSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        messages = list(messages)
-        deadline = self._deadline(room_deadline, confirm_timeout)
-        receipts: list[Receipt] = []
+        call = _SendProgress(list(messages), room_deadline, confirm_timeout, receipts=[])
+        yield from self._send_up_to(len(messages), call, self._deadline(room_deadline, confirm_timeout), time.monotonic())
+        return call.receipts
+
+    def _send_up_to(self, end: int, call: _SendProgress, deadline: float | None, waiting_since: float) -> WaitSteps[None]:
+        """Send the call's messages before the index `end` that have no receipt yet."""
+        messages, room_deadline, confirm_timeout, receipts = call
         attempt = None
-        waiting_since = time.monotonic()
-        rejection, end = None, len(messages)
         try:
             while len(receipts) < end:
                 attempt = self._begin(messages[len(receipts) : end])
-                try:
-                    part = attempt and (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))
-                except SendRejectedError as error:  # send the messages before the rejected one again
-                    assert attempt is not None
-                    rejection, end = error, len(receipts) + attempt.count_before(error.message_id)
-                    continue
-                if part:
+                if part := attempt and (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts))):
                     receipts += part
                     deadline = self._deadline(room_deadline, confirm_timeout)
                     waiting_since = time.monotonic()
@@ -62,23 +68,27 @@ class CommittingSender(JvmSender):
                 attempt = None
                 if len(receipts) < end and (self._gives_up(deadline, waiting_since) or (receipts and self._is_late)):
                     raise self._full_error()
+        except SendRejectedError as rejection:
+            assert attempt is not None
+            yield from self._end_at_rejection(rejection, attempt, call, deadline, waiting_since)
         except JmsClientError as error:
             in_commit = attempt.messages if attempt and attempt.state is COMMITTING else ()
             failure = self._failure(error, messages, receipts, len(receipts) + len(in_commit))
             if isinstance(failure, SendError) and failure.in_doubt:
                 record_commit(self._destination, in_commit, is_confirmed=False)
             raise failure from failure.__cause__
-        if rejection is not None:
-            raise self._rejection(rejection, messages, receipts)
-        return receipts
 
-    def _rejection(self, error: SendRejectedError, messages: Sequence[PlainContent], receipts: Sequence[Receipt]) -> SendError:
-        """Return the error for a rejection of the first unsent message. As over AMQP, it has no cause."""
-        unsent = [content.message_id or "" for content in messages[len(receipts) :]]
-        failure = SendError(f"{self._name}: {error}", [receipt.message_id for receipt in receipts], unsent=unsent)
-        if concerns_temporary(error):
+    def _end_at_rejection(
+        self, rejection: SendRejectedError, attempt: SendAttempt, call: _SendProgress, deadline: float | None, waiting_since: float
+    ) -> WaitSteps[None]:
+        """Send the messages before the rejected one again, and then raise SendError. As over AMQP, that error has no cause."""
+        end = len(call.receipts) + attempt.count_before(rejection.message_id)
+        yield from self._send_up_to(end, call, deadline, waiting_since)
+        unsent = [content.message_id or "" for content in call.messages[end:]]
+        failure = SendError(f"{self._name}: {rejection}", [receipt.message_id for receipt in call.receipts], unsent=unsent)
+        if self._producer.is_temporary:
             note_temporary(failure)
-        return failure
+        raise failure from None
 
     @property
     def _is_late(self) -> bool:
@@ -131,8 +141,6 @@ class CommittingSender(JvmSender):
                 return []
             log_drop(self._destination, attempt.messages[0])
             return attempt.receipts
-        except SendRejectedError:
-            raise
         except BaseException as error:
             if attempt.state is LEFT:
                 raise
@@ -143,7 +151,7 @@ class CommittingSender(JvmSender):
                 return []
             # A caller with `keeps_waiting` retries by itself. A synchronous attempt either succeeds or raises the broker's reason.
             waits_for_room = is_full and is_partial and self._session.keeps_waiting is None
-            if waits_for_room or (isinstance(error, SendRefusedAtCommitError) and not was_synchronous):
+            if waits_for_room or (type(error) is SendRefusedAtCommitError and not was_synchronous):
                 return []
             raise
         context.congestion.committed(self._destination.route, len(receipts))
