@@ -53,7 +53,7 @@ class SendAnswers:
         context = self._context
         if not self._has_waited and context.failure is None:
             self._has_waited = True
-            if not self._java.awaitAnswer(self._last_id, context.answer_milliseconds):
+            if not self._java.awaitAnswer(self._last_id, context.answers.milliseconds):
                 context.lose(self._outage())
         if self._flushed < (refused := self.refused):
             self._flushed = refused

@@ -30,7 +30,8 @@ class AnsweringBroker(FakeBroker):
             translated = translate(context, error)
             return default(str(translated)) if isinstance(error, JavaError) and type(translated) is JmsClientError else translated
 
-        context.answer_milliseconds, context.endpoint, context.translate = 30_000, "the broker", translate_with_default
+        context.answers = SimpleNamespace(milliseconds=30_000, advice=None)
+        context.endpoint, context.translate = "the broker", translate_with_default
         context.create_answered_session = lambda *_: AnsweredSession(context.connection)
         return context
 
