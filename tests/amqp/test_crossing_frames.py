@@ -68,6 +68,9 @@ class Scenario:
         self._numbers = count()
 
     def run(self) -> None:
+        self.send("replies")  # at first, the deleted queue has the session's only sender
+        self.connection.actions += [partial(self.send, "replies"), partial(self.broker.delete, "replies")]
+        self.connection.run()
         self.send("audit")
         for number in range(4):
             self.connection.actions += self.actions_around_deletion(f"replies-{number}")
