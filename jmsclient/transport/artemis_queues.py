@@ -32,7 +32,7 @@ _WILDCARDS: Final = {"#": r"(\.[^.]*)*", "*": r"\.[^.]*"}
 _OLD_QUEUE_PREFIX: Final = "jms.queue."
 
 
-class ListedQueue(NamedTuple):
+class QueueDefinition(NamedTuple):
     """What the broker reports about a queue."""
 
     address: str
@@ -52,14 +52,14 @@ class SubscriptionAsQueueError(NotAQueueError):
         )
 
 
-def check_listed(destination: Destination, queue: ListedQueue) -> None:
+def check_listed(destination: Destination, queue: QueueDefinition) -> None:
     """Raise NotAQueueError unless a sender of the kind "queue" reaches this queue."""
     check_address(destination, queue.address)
     if queue.is_subscription:
         raise SubscriptionAsQueueError.of(destination)
 
 
-def check_by_probing(destination: Destination, probe: Probe, find_queue: Callable[[str], ListedQueue | None]) -> bool:
+def check_by_probing(destination: Destination, probe: Probe, find_queue: Callable[[str], QueueDefinition | None]) -> bool:
     """Do what `check_listed` does, even if `find_queue` may not list queues. Return False if the queue's kind stays unknown.
 
     The first probe creates a missing queue, as a send would. No other queue is created, and no address changes its kind.

@@ -28,7 +28,7 @@ from jmsclient_jvm.slot import Slot
 RETRY_INTERVAL = 0.05
 
 
-class _SendProgress(NamedTuple):
+class _SendRequest(NamedTuple):
     """The arguments of one `send`, and the receipts of the messages that it has committed so far."""
 
     messages: list[PlainContent]
@@ -47,11 +47,11 @@ class CommittingSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        call = _SendProgress(list(messages), room_deadline, confirm_timeout, receipts=[])
+        call = _SendRequest(list(messages), room_deadline, confirm_timeout, receipts=[])
         yield from self._send_up_to(len(messages), call, self._deadline(room_deadline, confirm_timeout), time.monotonic())
         return call.receipts
 
-    def _send_up_to(self, end: int, call: _SendProgress, deadline: float | None, waiting_since: float) -> WaitSteps[None]:
+    def _send_up_to(self, end: int, call: _SendRequest, deadline: float | None, waiting_since: float) -> WaitSteps[None]:
         """Send the call's messages before the index `end` that have no receipt yet."""
         messages, room_deadline, confirm_timeout, receipts = call
         attempt = None
@@ -79,7 +79,7 @@ class CommittingSender(JvmSender):
             raise failure from failure.__cause__
 
     def _end_at_rejection(
-        self, rejection: SendRejectedError, attempt: SendAttempt, call: _SendProgress, deadline: float | None, waiting_since: float
+        self, rejection: SendRejectedError, attempt: SendAttempt, call: _SendRequest, deadline: float | None, waiting_since: float
     ) -> WaitSteps[None]:
         """Send the messages before the rejected one again, and then raise SendError. As over AMQP, that error has no cause."""
         end = len(call.receipts) + attempt.count_before(rejection.message_id)

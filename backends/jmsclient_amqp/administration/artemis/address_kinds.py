@@ -15,7 +15,7 @@ from jmsclient.transport.artemis_queues import (
     OTHER_ADDRESS,
     SEPARATOR,
     LinkRole,
-    ListedQueue,
+    QueueDefinition,
     SubscriptionAsQueueError,
     check_by_probing,
     is_other_kind,
@@ -32,7 +32,7 @@ _MAX_REMEMBERED: Final = 1024
 class AddressKinds:
     """Probes the addresses of one connection's senders. `find_queue` returns None if the user may not list queues."""
 
-    def __init__(self, context: AmqpContext, find_queue: Callable[[str], ListedQueue | None]) -> None:
+    def __init__(self, context: AmqpContext, find_queue: Callable[[str], QueueDefinition | None]) -> None:
         self._context = context
         self._find_queue = find_queue
         self._confirmed: set[str] = set()

@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.message import Content
-from jmsclient.transport.artemis_queues import ListedQueue, check_selectors
+from jmsclient.transport.artemis_queues import QueueDefinition, check_selectors
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
@@ -35,10 +35,10 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
     return None
 
 
-def find_queue(control: ArtemisControl, name: str) -> ListedQueue | None:
+def find_queue(control: ArtemisControl, name: str) -> QueueDefinition | None:
     """Return the queue with this name, or None. Raises ConfigurationError if the user may not list queues."""
     for queue in control.list_all("listQueues", "name", name):
-        return ListedQueue(queue["address"], is_subscription=queue["routingType"] != "ANYCAST", selector=queue.get("filter"))
+        return QueueDefinition(queue["address"], is_subscription=queue["routingType"] != "ANYCAST", selector=queue.get("filter"))
     return None
 
 
