@@ -14,6 +14,7 @@ from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.jms.connection import Connection
 from jmsclient.system.shell import quote_argument
+from jmsclient.transport.artemis_queues import matches_wildcard
 
 _WILDCARD_REFUSED: Final = "AMQ229260"
 """The code with which Artemis refuses a send to a wildcard, for every kind of client."""
@@ -50,15 +51,7 @@ class WildcardAdvice:
         except JmsClientError:
             return None
         addresses = (queue.name.partition("::")[0] for queue in destinations if isinstance(queue, Queue))
-        return next((address for address in addresses if _matches(wildcard, address)), None)
-
-
-def _matches(wildcard: str, address: str) -> bool:
-    """Return whether a plain address matches a wildcard, in which `*` is one word and `#` is any number of words."""
-    words = {"*": r"\.[^.]+", "#": r"(\.[^.]+)*"}
-    shortest = re.sub(r"#(\.#)+", "#", wildcard)  # a message can name the wildcard, and a run of `#` would make the match slow
-    pattern = "".join(words.get(word) or re.escape(f".{word}") for word in shortest.split("."))
-    return not _WILDCARD.search(address) and re.fullmatch(pattern, f".{address}") is not None
+        return next((name for name in addresses if not _WILDCARD.search(name) and matches_wildcard(wildcard, name)), None)
 
 
 def _argument(address: str, wildcard: str) -> str:

@@ -28,7 +28,6 @@ _NO_QUEUE_TO_SEND_TO: Final = "AMQ119002"
 _FOUND_BUT_FORBIDDEN: Final = re.compile(r"permission='(BROWSE|CONSUME|SEND|CREATE_NON_DURABLE_QUEUE)'")
 """Artemis checks these permissions only after it has checked the kind, and has created a missing queue or topic."""
 
-_WILDCARDS: Final = {"#": r"(\.[^.]*)*", "*": r"\.[^.]*"}
 _OLD_QUEUE_PREFIX: Final = "jms.queue."
 
 
@@ -89,12 +88,26 @@ def check_by_probing(destination: Destination, probe: Probe, find_queue: Callabl
 def check_address(destination: Destination, queue_address: str) -> None:
     """Raise NotAQueueError unless `ADDRESS::QUEUE` reaches a queue that belongs to `queue_address`, which may have wildcards."""
     address, _, name = destination.name.partition(SEPARATOR)
-    pattern = "".join(_WILDCARDS.get(word) or re.escape(f".{word}") for word in queue_address.split("."))
-    if not any(re.fullmatch(pattern, f".{spelling}") for spelling in (address, address.removeprefix(_OLD_QUEUE_PREFIX))):
+    if not any(matches_wildcard(queue_address, spelling) for spelling in (address, address.removeprefix(_OLD_QUEUE_PREFIX))):
         raise NotAQueueError(
             f"{display_name(destination)}: the queue {name!r} belongs to another address, so Artemis would discard the message; "
             f"check the name before {SEPARATOR!r}"
         )
+
+
+def matches_wildcard(pattern: str, address: str) -> bool:
+    """Return whether an address matches a pattern, in which `*` is one word and `#` is any number of words.
+
+    A message can name the pattern, so this avoids a regular expression, which many wildcards would make slow.
+    """
+    words = address.split(".")
+    ends = {0}  # the numbers of words that the pattern so far can match
+    for part in pattern.split("."):
+        if part == "#" and ends:
+            ends = set(range(min(ends), len(words) + 1))
+        else:
+            ends = {end + 1 for end in ends if end < len(words) and part in ("*", words[end])}
+    return len(words) in ends
 
 
 def check_selectors(destination: Destination, selectors: Sequence[str | None], messages: Sequence[Content]) -> None:
