@@ -83,6 +83,8 @@ def start_tls(plain_socket: socket.socket, settings: Settings, clock: Clock, dea
         certificate_error = client_certificate_error(settings, error)
         if certificate_error is not None:
             raise certificate_error from error
+        if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+            raise _closed_in_handshake(settings, error) from error
         if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNEXPECTED_MESSAGE"):
             raise ConfigurationError(
                 f"{settings.peer} does not speak TLS on that port; to connect without TLS, write amqp://…"
@@ -91,10 +93,14 @@ def start_tls(plain_socket: socket.socket, settings: Settings, clock: Clock, dea
     except ValueError as error:
         raise ConfigurationError(f"{settings.host!r} cannot be checked against a certificate: {error}") from None
     except OSError as error:
-        raise ConnectionLostError(
-            f"{settings.peer} closed the connection during the TLS handshake ({error.strerror or type(error).__name__}); "
-            "if that port does not use TLS, write the URL as amqp://…"
-        ) from error
+        raise _closed_in_handshake(settings, error) from error
+
+
+def _closed_in_handshake(settings: Settings, error: OSError) -> ConnectionLostError:
+    return ConnectionLostError(
+        f"{settings.peer} closed the connection during the TLS handshake ({error.strerror or type(error).__name__}); "
+        "if that port does not use TLS, write the URL as amqp://…"
+    )
 
 
 def client_certificate_error(settings: Settings, error: OSError | None) -> ConfigurationError | None:
