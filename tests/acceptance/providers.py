@@ -15,7 +15,16 @@ from tests.support.brokers.artemis_cluster import ArtemisCluster
 from tests.support.brokers.broker_j import BrokerJ
 from tests.support.brokers.classic import Classic
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire, OpenMq, QpidJms, build, fetch, jvm_url
+from tests.support.brokers.jms_providers import (
+    QPID_JMS_CLIENT,
+    ArtemisCore,
+    ClassicOpenWire,
+    OpenMq,
+    QpidJms,
+    build,
+    fetch,
+    jvm_url,
+)
 from tests.support.brokers.launching import compiled
 from tests.support.brokers.rabbitmq import RabbitMQ
 from tests.support.brokers.rabbitmq4 import RabbitMQ4
@@ -175,7 +184,7 @@ def _restricted_target(server):
 
 def _qpid_jms_url(server):
     parameters = {
-        "classpath": fetch("org.apache.qpid:qpid-jms-client:2.10.0"),
+        "classpath": fetch(QPID_JMS_CLIENT),
         "factory": "org.apache.qpid.jms.JmsConnectionFactory",
         "set.remoteURI": f"amqp://127.0.0.1:{server.port}",
     }

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from jmsclient import Queue, Topic, connect
 from jmsclient.cli.dead_letters import retry
 from jmsclient.operations.dead_letters import peek_messages
+from tests.support import versions
 from tests.support.amqp.dead_letters import count, failing_worker, receive_all
 from tests.support.waiting import wait_until
 
@@ -30,7 +31,7 @@ def send(url, destination):
     ("broker", "source", "sent_to", "requeued"),
     [
         ("artemis", "{0}::q{0}", "{0}::q{0}", True),
-        ("artemis", "{0}.#", "{0}.a", True),
+        ("artemis", "{0}.#", "{0}.a", versions.OLDEST),  # `tests/cli/test_requeue_to_wildcard.py` has the remedy
         ("broker_j", "amq.direct/{0}", "amq.direct/{0}", False),
         ("broker_j", "amq.fanout", "amq.fanout", False),
         ("classic", "{0}.>", "{0}.a", True),
@@ -62,7 +63,7 @@ def test_retry_requeues_once_or_keeps_the_dead_letter(request, name, broker, sou
         ("tester", {"filter-string": "x IS NULL"}, "{address}::{queue}", True),
         ("tester", {"purge-on-no-consumers": True}, "{address}", False),
         ("visitor", {"routing-type": "MULTICAST"}, "{address}::{queue}", False),
-        ("visitor", {"routing-type": "MULTICAST"}, "{address}", False),
+        ("visitor", {"routing-type": "MULTICAST"}, "{address}", not versions.OLDEST),  # a new queue takes it
         ("visitor", {}, "{address}::{queue}", True),
         ("clerk", {}, "{address}", True),
     ],
@@ -76,7 +77,8 @@ def test_retry_on_artemis_succeeds_only_if_target_routes_to_a_queue(artemis_url,
     url, target = artemis_url.replace("tester", user), target.format(address=address, queue=queue)
     result = CliRunner().invoke(retry, ["--all", "--url", url, "--queue", name, "--to", target], standalone_mode=False)
     assert result.return_value == (0 if requeued else 1)
-    assert receive_all(artemis_url, f"{address}::{queue}" if requeued else name) == ["order"]
+    holder = address if target == address and "routing-type" in settings else f"{address}::{queue}"
+    assert receive_all(artemis_url, holder if requeued else name) == ["order"]
 
 
 def test_retry_to_topic_publishes_and_keeps_dead_letter(artemis_url, name):
