@@ -18,8 +18,9 @@ from jmsclient.errors import ConnectionLostError, JmsClientError, SendError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing.conformance import RecordingSink
 from jmsclient.transport.contract import ReceiverSpec, Sender
+from jmsclient.transport.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient_amqp.primitives import NULL, described, text
-from tests.support.amqp.peer import BEGIN
+from tests.support.amqp.peer import ATTACH, BEGIN
 from tests.support.amqp.stepped_connection import DeletingBroker, SteppedConnection, condition
 from tests.support.random_cases import tries
 
@@ -50,6 +51,7 @@ class Scenario:
             window=self.window,
             channel_max=2 if self.is_at_limit else 255,
         )
+        self.broker.detaches_before_end = self.provider == "broker-j"
         self.connection = SteppedConnection(self.broker, self.provider, random)
         self.connection.run()
         self.session = self.connection.transport.open_session(transacted=False, deadline=None)
@@ -227,3 +229,75 @@ def test_broker_that_ends_every_session_causes_no_loop(error: bytes, provider: s
         session.open_sender(Queue("invoices"), None)
     connection.run()
     assert len(broker.conversation.frames_of(BEGIN)) <= begun + 2
+
+
+class Crossing:
+    """A session on Broker-J whose next send to `replies` crosses that queue's deletion."""
+
+    def __init__(self, seed: int, *, is_strict: bool = True) -> None:
+        self.broker = DeletingBroker(is_strict=is_strict, credit=10, window=WIDE_WINDOW)
+        self.connection = SteppedConnection(self.broker, "broker-j", Random(seed))
+        self.session = self.connection.transport.open_session(transacted=False, deadline=None)
+        self.sink = RecordingSink()
+
+    def open_sender(self, name: str) -> Sender:
+        sender = self.session.open_sender(reply_destination(Queue(name), self.connection.transport.capabilities), None)
+        self.connection.run()
+        return sender
+
+    def consume(self) -> None:
+        self.session.open_receiver(ReceiverSpec(destination=Queue("in")), self.sink, None)
+
+    def cross(self) -> None:
+        sender = self.open_sender("replies")
+        self.broker.deleted_at_next_message = "replies"
+        with pytest.raises(SendError):
+            sender.send([content("ID:late")], room_deadline=None, confirm_timeout=None)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_consumer_that_opens_just_after_a_crossing_gets_the_new_session(seed: int) -> None:
+    crossing = Crossing(seed)
+    crossing.cross()
+    crossing.consume()
+    crossing.connection.run()
+    crossing.session.check_open()
+    assert crossing.sink.closings == []
+
+
+def test_client_does_not_end_a_session_with_a_consumer() -> None:
+    crossing = Crossing(0, is_strict=False)
+    crossing.consume()
+    crossing.cross()
+    crossing.connection.run()
+    crossing.session.check_open()
+    assert crossing.sink.closings == []
+
+
+def test_only_a_session_without_a_transaction_is_ended_at_a_crossing(peer, connect) -> None:
+    peer.product = "Apache Qpid Broker-J"
+    sessions = [connect(peer.url, transacted=transacted).session for transacted in (False, True)]
+    assert [session.handle.ends_at_crossed_detach for session in sessions] == [True, False]
+
+
+def test_consumer_is_told_if_the_broker_ends_its_session_for_a_crossing() -> None:
+    crossing = Crossing(0)
+    crossing.consume()
+    crossing.cross()
+    crossing.connection.run()
+    assert [type(error) for error in crossing.sink.closings] == [ConnectionLostError]
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_displaced_sender_attaches_again_only_if_it_is_open(is_closed: bool) -> None:
+    crossing = Crossing(0)
+    sender = crossing.open_sender("TempQueue1")
+    crossing.cross()
+    crossing.connection.run()
+    crossing.broker.delete("TempQueue1")
+    attaches = len(crossing.broker.conversation.frames_of(ATTACH))
+    if is_closed:
+        sender.close(None)
+    with pytest.raises(ConnectionLostError if is_closed else TemporaryQueueGoneError):
+        sender.begin([content("ID:1")]).finish(room_deadline=None, confirm_timeout=None)
+    assert len(crossing.broker.conversation.frames_of(ATTACH)) == attaches + (not is_closed)

@@ -8,6 +8,7 @@ import pytest
 from jmsclient.destination import Queue
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp import session
+from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.products import profiles
 
 NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": False}
@@ -29,6 +30,7 @@ NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": F
 )
 def test_session_chooses_receiver(quirks, queue_type, spec, expected, monkeypatch):
     amqp_session = session.AmqpSession(Mock(product=SimpleNamespace(**NO_QUIRKS | quirks)), None, transacted=False)
+    amqp_session.handle = SimpleNamespace(local_state=OPEN)
     monkeypatch.setattr(amqp_session, "_source_queue", lambda *arguments: queue_type and SimpleNamespace(type=queue_type))
     monkeypatch.setattr(expected, "__init__", lambda *arguments: None)
     monkeypatch.setattr(expected, "open", lambda *arguments: None)

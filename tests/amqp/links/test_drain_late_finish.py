@@ -127,6 +127,33 @@ def test_consumer_that_ends_grants_no_new_credit(peer, connection, end):
     assert (backlog.granted, len(backlog.waiting)) == (2, 4)
 
 
+def test_stopped_consumer_has_no_doubts_left(peer, connection):
+    Backlog(peer, 5)
+    consumer = connection.create_session().create_consumer("q", prefetch=0)
+    assert consumer.receive_no_wait().text == "0"
+    consumer.quiesce()
+    assert consumer._core.intake.doubt_empty_drain() is None
+
+
+def test_browser_that_closes_during_an_empty_drain_grants_no_new_credit(peer, connect):
+    drains = []
+    peer.on[FLOW] = lambda conversation, frame: drains.append(frame) if frame[8] else record_credit(conversation, frame)
+    client = connect(peer.url)
+    receiver, _ = client.receive(kind="browse")
+    receiver.request(1)
+    with pytest.raises(jmsclient.RequestTimeoutError):
+        receiver.drain(client.deadline(0))
+    wait_until(lambda: drains)
+    with suppress(jmsclient.RequestTimeoutError):
+        receiver.close(client.deadline(0))
+    client.session.flush(client.deadline())
+    flows, peer.on[FLOW] = len(peer.last.frames_of(FLOW)), flow
+    flow(peer.last, drains[0])
+    for _ in range(2):
+        client.session.flush(client.deadline())
+    assert [frame for frame in peer.last.frames_of(FLOW)[flows:] if frame[6]] == []
+
+
 def test_cancelled_poll_grants_no_new_credit(peer):
     backlog = Backlog(peer, 5)
     respond = peer.on[FLOW]

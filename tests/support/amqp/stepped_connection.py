@@ -72,6 +72,9 @@ class DeletingBroker:
         """The messages that the client wrote on a session after it had read a detach that one of its messages had crossed."""
         self.ends_at_attach: bytes | None = None
         """An error with which to end each session on which a link is attached."""
+        self.deleted_at_next_message: str | None = None
+        self.detaches_before_end = False
+        """Whether a transfer that ends a session first detaches the session's other links, as on Broker-J."""
         self._is_strict = is_strict
         self._credit = credit
         self._window = window
@@ -135,6 +138,8 @@ class DeletingBroker:
     def _store(self, frame: Frame) -> None:
         channel = frame.channel
         self._transfer_counts[channel] += 1
+        if self.deleted_at_next_message is not None:
+            self.delete(self.deleted_at_next_message)
         link = self.conversation.links.get((channel, frame[0]))
         if link is not None:
             link.sent += 1
@@ -144,6 +149,8 @@ class DeletingBroker:
             self._grant(channel, link)
         elif self._is_strict:
             self._doomed_at[channel] = self._detached_at[channel, frame[0]]
+            for other in [link for link in self.senders() if link.channel == channel and self.detaches_before_end]:
+                self.conversation.detach(other, NULL)
             self.conversation.end(channel, condition("amqp:session:unattached-handle"))
         else:
             self._grant(channel)
