@@ -37,6 +37,10 @@ Download = Callable[[list[Jar], Path, Callable[[str], None]], Iterator[Jar]]
 """A function that writes jars into an empty folder, reports its progress, and yields each jar once it is there."""
 
 
+class _WrongSumError(JmsClientError):
+    """A jar is not the one that was pinned."""
+
+
 def download_client(name: str, folder: Path, repository: str | None, report: Callable[[str], None]) -> None:
     """Put the jars of a client into `folder`. See `Backend.download_client`."""
     client = find_client(name)
@@ -65,7 +69,7 @@ def _complete(folder: Path, missing: list[Jar], repository: str | None, report: 
             for jar in download(missing, Path(staging), report):
                 _add(jar, Path(staging, jar.file_name), folder)
     except (OSError, JmsClientError) as error:
-        if not all(_has_earlier_version(jar, folder) for jar in missing):
+        if isinstance(error, _WrongSumError) or not all(_has_earlier_version(jar, folder) for jar in missing):
             raise
         report(f"warning: {folder} keeps an older client, which may have known vulnerabilities: {describe_error(error)}")
 
@@ -88,7 +92,7 @@ def _add(jar: Jar, file: Path, folder: Path) -> None:
 
 def _verify(jar: Jar, file: Path, subject: str, advice: str) -> None:
     if (actual := hashlib.sha256(file.read_bytes()).hexdigest()) != jar.sha256:
-        raise JmsClientError(f"{subject} has the SHA-256 sum {actual} instead of {jar.sha256}; {advice}")
+        raise _WrongSumError(f"{subject} has the SHA-256 sum {actual} instead of {jar.sha256}; {advice}")
 
 
 def _maven() -> Download:

@@ -125,6 +125,14 @@ def test_failed_download_is_only_a_warning_if_an_earlier_release_filled_the_fold
     assert names(lib) == ["api-1.0.jar", "client-0.9.jar"]
 
 
+def test_wrong_sum_is_an_error_even_if_an_earlier_release_filled_the_folder(jars, published, lib, tmp_path):
+    lib.mkdir()
+    shutil.copy(published[0], lib / "client-0.9.jar")
+    shutil.copy(published[1], lib)
+    published[0].write_bytes(b"another jar")
+    assert "SHA-256" in jars("--repository", (tmp_path / "repository").as_uri(), code=1)
+
+
 def test_password_is_sent_but_never_shown(jars, server, published):
     published[1].unlink()
     error = jars("--repository", server.url.replace("//", "//app:hunter2%40@"), code=1)
