@@ -64,6 +64,8 @@ def check_by_probing(destination: Destination, probe: Probe, find_queue: Callabl
     The first probe creates a missing queue, as a send would. No other queue is created, and no address changes its kind.
     """
     name = destination.name.partition(SEPARATOR)[2]
+    if destination.name.partition("?")[0].endswith(SEPARATOR):  # Artemis would close the connection of a consumer
+        raise NotAQueueError(f"{display_name(destination)} names no queue after {SEPARATOR!r}")
     refusal = probe("browse", destination.name)
     is_on_other_address = OTHER_ADDRESS in refusal
     if not is_on_other_address:
@@ -114,6 +116,15 @@ def check_selectors(destination: Destination, selectors: Sequence[str | None], m
     """Raise NotAQueueError if one of the messages matches none of the selectors of the destination's queues."""
     if not all(any(_matches(selector, message) for selector in selectors) for message in messages):
         raise NotAQueueError(f"{display_name(destination)} has a filter that may discard the message")
+
+
+def is_plain_selector(queue_filter: str) -> bool:
+    """Return whether a filter is a JMS selector. Artemis has a larger syntax, and stores headers under names that contain `AMQ`."""
+    try:
+        compile_selector(queue_filter)
+    except InvalidSelectorError:
+        return False
+    return "AMQ" not in queue_filter
 
 
 def _matches(queue_filter: str | None, message: Content) -> bool:

@@ -1,14 +1,29 @@
-"""Checks a send to Artemis's `ADDRESS::QUEUE` through Qpid JMS. Other brokers pass, because only Artemis's texts count."""
+"""Checks a send to Artemis's `ADDRESS::QUEUE` through Qpid JMS."""
 
 from __future__ import annotations
 
+import re
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import jpype
 
 from jmsclient.destination import Destination
 from jmsclient.transport.artemis_queues import LinkRole, SubscriptionAsQueueError, check_by_probing
+
+_ARTEMIS: Final = re.compile(r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$|AMQ\d{6}")
+"""Matches the name of a temporary queue on Artemis, and the code in its refusal to create one."""
+
+
+def is_artemis(session: Any) -> bool:
+    """Recognise the broker, which Qpid JMS does not name. On another one, the probes could create destinations."""
+    try:
+        queue = session.createTemporaryQueue()
+        answer = str(queue.getQueueName())
+        queue.delete()
+    except jpype.JException as exception:
+        answer = str(exception)
+    return _ARTEMIS.search(answer) is not None
 
 
 def check_through_qpid(session: Any, destination: Destination) -> None:
