@@ -17,6 +17,8 @@ from jmsclient_jvm.errors import describe, without_secrets
 
 _LEVELS = ((1000, logging.ERROR), (900, logging.WARNING), (800, logging.INFO))
 """Python's level for each level of java.util.logging. All lower ones are DEBUG."""
+_QPID_REFUSED_LINK = "Open of resource:"
+"""Starts Qpid JMS's warning of a refused link. The caller also gets that as an exception, which a probe expects."""
 _logger = logger_of("java")
 _secrets: WeakKeyDictionary[object, Collection[str]] = WeakKeyDictionary()
 
@@ -45,6 +47,8 @@ def forward_client_log() -> Any:
 
 def _log(source: str, java_level: int, text: str, thrown: Any) -> None:
     level = next((level for lowest, level in _LEVELS if java_level >= lowest), logging.DEBUG)
+    if text.startswith(_QPID_REFUSED_LINK):
+        level = logging.DEBUG
     if _logger.isEnabledFor(level):
         owners = (reference() for reference in _secrets.keyrefs())  # a copy, because other threads may connect meanwhile
         secrets = sorted({secret for owner in owners if owner for secret in _secrets[owner]}, key=len, reverse=True)

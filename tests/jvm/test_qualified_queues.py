@@ -1,5 +1,6 @@
 """What the Java clients do with Artemis's `ADDRESS::QUEUE`. These tests need no Java; `tests/scenarios/interop` uses it."""
 
+import logging
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -8,6 +9,7 @@ import pytest
 
 from jmsclient import InvalidDestinationError, Queue, Topic
 from jmsclient.transport.artemis_queues import QueueDefinition
+from jmsclient_jvm import client_log
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.generic import GenericProfile
 from jmsclient_jvm.sending import producer
@@ -61,3 +63,10 @@ def test_qpid_jms_probes_only_on_artemis(temporary_queue, is_probed):
     for _ in range(2):
         profile.check_qualified_queue(session, None, Queue("a::q"))
     assert (session.createBrowser.called, session.createTemporaryQueue().delete.call_count) == (is_probed, 1)
+
+
+def test_refused_probe_logs_no_warning(caplog):
+    with caplog.at_level(logging.INFO, logger="jmsclient.java"):
+        for text in ("Open of resource:(JmsConsumerInfo) failed: Incorrect Routing Type", "Connection has failed"):
+            client_log._log("qpid", 900, text, None)
+    assert caplog.messages == ["qpid: Connection has failed"]
