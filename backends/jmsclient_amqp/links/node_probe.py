@@ -7,7 +7,7 @@ from typing import Any
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import Queue, Topic, display_name
 from jmsclient.errors import JmsClientError
-from jmsclient.transport.artemis_queues import LinkRole
+from jmsclient.transport.artemis_queues import SEPARATOR, LinkRole
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import limit_reached
@@ -58,8 +58,16 @@ class NodeProbe:
         if self._role == "send":
             return self._session.handle.sender(name, sender_source(name), target_of(self._destination, address))
         # A link that asks for copies does not count towards a queue's limit of consumers.
-        source = source_of(ReceiverSpec(destination=self._destination, kind="browse"), address, modified=False)
-        return self._session.handle.receiver(name, source, Target(name))
+        spec = ReceiverSpec(destination=self._destination, kind="browse", selector=self._selector)
+        return self._session.handle.receiver(name, source_of(spec, address, modified=False), Target(name))
+
+    @property
+    def _selector(self) -> str | None:
+        """A selector that keeps a new subscription empty. If a queue has the topic's name, Artemis fails to remove it at once.
+
+        An existing subscription gets none, because Artemis closes the connection if that has another selector.
+        """
+        return "1 = 0" if self._role == "subscribe" and SEPARATOR not in self._destination.name else None
 
     def on_event(self) -> None:
         """Handle an event of the link."""
