@@ -47,7 +47,8 @@ class SubscriptionAsQueueError(NotAQueueError):
         """Create the error for this destination."""
         return cls(
             f"{display_name(destination)} is not a queue but a topic's subscription, so Artemis would discard the message; "
-            f"send to topic:///{destination.name}. To requeue into it, connect with management permissions or through artemis://"
+            f"send to topic:///{destination.name}. `dead-letters retry` and `in-doubt decide` reach it by this name "
+            "with management permissions, or through artemis://"
         )
 
 
