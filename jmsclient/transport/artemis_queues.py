@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import Content
-from jmsclient.selector import compile_selector
+from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.contract import NotAQueueError
 
 SEPARATOR: Final = "::"
@@ -28,6 +28,9 @@ _NO_QUEUE_TO_SEND_TO: Final = "AMQ119002"
 _FOUND_BUT_FORBIDDEN: Final = re.compile(r"permission='(BROWSE|CONSUME|SEND|CREATE_NON_DURABLE_QUEUE)'")
 """Artemis checks these permissions only after it has checked the kind, and has created a missing queue or topic."""
 
+_STRING: Final = re.compile(r"'[^']*'")
+_FILTER_WORD: Final = re.compile(rf"AMQDurable\s*(?P<operator>=|<>)\s*'(?P<non>NON_)?DURABLE'|{_STRING.pattern}|\w+")
+_JMS_HEADERS: Final = {"AMQPriority": "JMSPriority", "AMQTimestamp": "JMSTimestamp"}
 _OLD_QUEUE_PREFIX: Final = "jms.queue."
 
 
@@ -64,9 +67,11 @@ def check_by_probing(destination: Destination, probe: Probe, find_queue: Callabl
 
     The first probe creates a missing queue, as a send would. No other queue is created, and no address changes its kind.
     """
-    name = destination.name.partition(SEPARATOR)[2]
-    if destination.name.partition("?")[0].endswith(SEPARATOR):  # Artemis would close the connection of a consumer
-        raise NotAQueueError(f"{display_name(destination)} names no queue after {SEPARATOR!r}")
+    address, _, name = destination.name.partition(SEPARATOR)
+    if "?" in name:  # a consumer's name ends there, so a probe would create another queue
+        return True
+    if "?" in address or destination.name.endswith(SEPARATOR):  # Artemis would even close the connection for the second
+        raise NotAQueueError(f"{display_name(destination)} names no queue in the form ADDRESS{SEPARATOR}QUEUE")
     refusal = probe("browse", destination.name)
     is_on_other_address = OTHER_ADDRESS in refusal
     if not is_on_other_address:
@@ -119,21 +124,26 @@ def check_selectors(destination: Destination, selectors: Sequence[str | None], m
         raise NotAQueueError(f"{display_name(destination)} has a filter that may discard the message")
 
 
-def is_plain_selector(queue_filter: str) -> bool:
-    """Return whether a filter is a JMS selector. Artemis has a larger syntax, and stores headers under names that contain `AMQ`."""
+def jms_selector(queue_filter: str | None) -> Selector | None:
+    """Compile a filter, in which Artemis has renamed the headers. Return None if it is empty or goes beyond JMS."""
+    text = _FILTER_WORD.sub(_jms_spelling, queue_filter or "")
+    if "AMQ" in _STRING.sub("", text):
+        return None
     try:
-        compile_selector(queue_filter)
+        return compile_selector(text or None)
     except InvalidSelectorError:
-        return False
-    return "AMQ" not in queue_filter
+        return None
+
+
+def _jms_spelling(word: re.Match[str]) -> str:
+    if word["operator"]:
+        return f"JMSDeliveryMode {word['operator']} '{word['non'] or ''}PERSISTENT'"
+    return _JMS_HEADERS.get(word[0], word[0])
 
 
 def _matches(queue_filter: str | None, message: Content) -> bool:
-    try:
-        selector = compile_selector(queue_filter or None)
-    except InvalidSelectorError:
-        return False
-    return selector is None or selector(message)
+    selector = jms_selector(queue_filter)
+    return not queue_filter if selector is None else selector(message)
 
 
 def was_found(refusal: str) -> bool:

@@ -5,6 +5,7 @@ from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import jpype
 import pytest
 
 from jmsclient import InvalidDestinationError, Queue, Topic
@@ -33,6 +34,11 @@ def test_sender_to_a_subscription_is_refused(monkeypatch):
         ("a", None, None),
         ("a", "x IS NULL", None),
         ("a", "AMQPriority >= 0", None),
+        ("a", "AMQDurable = 'DURABLE' OR AMQDurable = 'NON_DURABLE'", None),
+        ("a", "AMQDurable <> 'DURABLE' AND AMQDurable <> 'NON_DURABLE'", "has a filter"),
+        ("a", "AMQPriority > 8", "has a filter"),
+        ("a", "region = 'AMQ-EU'", "has a filter"),
+        ("a", "AMQSize > 0", None),
         ("a", "XPATH '//order'", None),
         ("a", "x = 1", "has a filter"),
         ("b", None, "another address"),
@@ -63,6 +69,24 @@ def test_qpid_jms_probes_only_on_artemis(temporary_queue, is_probed):
     for _ in range(2):
         profile.check_qualified_queue(session, None, Queue("a::q"))
     assert (session.createBrowser.called, session.createTemporaryQueue().delete.call_count) == (is_probed, 1)
+
+
+class JmsOperationTimedOutException(Exception):  # noqa: N818  the name of Qpid JMS's class
+    pass
+
+
+def test_qpid_jms_concludes_nothing_from_a_failure(monkeypatch):
+    monkeypatch.setattr(jpype, "JException", Exception)
+    profile, session = GenericProfile(), Mock()
+    profile.connected(SimpleNamespace(getMetaData=lambda: SimpleNamespace(getJMSProviderName=lambda: "QpidJMS")))
+    timeout = JmsOperationTimedOutException()
+    session.createTemporaryQueue.side_effect = [Exception("not allowed"), timeout, Exception("AMQ229032: not allowed")]
+    session.createBrowser.side_effect = timeout
+    profile.check_qualified_queue(session, None, Queue("a::q"))
+    for browsers in (0, 1):
+        with pytest.raises(JmsOperationTimedOutException):
+            profile.check_qualified_queue(session, None, Queue("a::q"))
+        assert session.createBrowser.call_count == browsers
 
 
 def test_refused_probe_logs_no_warning(caplog):

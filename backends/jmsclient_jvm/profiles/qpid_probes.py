@@ -11,19 +11,19 @@ import jpype
 from jmsclient.destination import Destination
 from jmsclient.transport.artemis_queues import LinkRole, SubscriptionAsQueueError, check_by_probing
 
-_ARTEMIS: Final = re.compile(r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$|AMQ\d{6}")
-"""Matches the name of a temporary queue on Artemis, and the code in its refusal to create one."""
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")
 
 
-def is_artemis(session: Any) -> bool:
-    """Recognise the broker, which Qpid JMS does not name. On another one, the probes could create destinations."""
+def is_artemis(session: Any) -> bool | None:
+    """Recognise the broker by a temporary queue, or return None. On another broker, the probes could create destinations."""
     try:
         queue = session.createTemporaryQueue()
-        answer = str(queue.getQueueName())
+        name = str(queue.getQueueName())
         queue.delete()
     except jpype.JException as exception:
-        answer = str(exception)
-    return _ARTEMIS.search(answer) is not None
+        return True if _ARTEMIS_CODE.search(_reason(exception)) else None
+    return _UUID.fullmatch(name) is not None
 
 
 def check_through_qpid(session: Any, destination: Destination) -> None:
@@ -45,5 +45,12 @@ def _refusal(session: Any, role: LinkRole, name: str) -> str:
             finally:
                 browser.close()
     except jpype.JException as exception:
-        return str(exception)
+        return _reason(exception)
     return ""
+
+
+def _reason(exception: Exception) -> str:
+    """Return the text of a refusal. Raise a timeout again, because it would leave the send unchecked."""
+    if "TimedOut" in type(exception).__name__:
+        raise exception
+    return str(exception)
