@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.transport.redaction import redact
 
+EMBEDDED_PRODUCT = "jmsclient-embedded"
+
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Endpoint:

@@ -9,11 +9,12 @@ from jmsclient.destination import parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer, Transport, TransportListener
+from jmsclient.transport.endpoint import EMBEDDED_PRODUCT
 from jmsclient_embedded.broker.core import Broker
 from jmsclient_embedded.local.administration import EmbeddedAdministration
 from jmsclient_embedded.local.session import EmbeddedSession
 
-PEER = Peer(product="jmsclient-embedded", version="0.2")
+PEER = Peer(product=EMBEDDED_PRODUCT, version="0.2")
 
 
 class EmbeddedTransport(Transport):

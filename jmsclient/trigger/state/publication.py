@@ -132,8 +132,6 @@ class Publication:
     A failed commit group sets it too, because a retry cannot shrink a group, and several may never fit a queue together.
     """
     refused_at: float | None = None
-    attempted: list[OutgoingMessage]
-    """The messages of the latest attempt, which are at the front of `parts[0]`."""
     window = MAX_WINDOW
     """The maximum number of messages in the next attempt.
 
@@ -145,6 +143,8 @@ class Publication:
         self._messages = messages
         self.parts = by_destination(messages)
         """The unconfirmed messages, grouped by destination. Each group is sent once the previous group is confirmed."""
+        self.attempted: list[OutgoingMessage] = []
+        """The messages of the latest attempt, which are at the front of `parts[0]`."""
         self.needs_check = len(messages) > 1
         """Whether the messages have yet to be checked against their destinations' limits. A single one is checked by its send."""
 
