@@ -51,11 +51,15 @@ SETTINGS = {
     "16 sessions,": {"prefetch": CONCURRENCY},
     "outbox": {"outbox": True},
     "AMQP outbox": {"outbox": True},
+    "keyed": {"order_by": "body.customer"},
+    "batch": {"batch": 10},
     "64": {"concurrency": 64},
 }
 READ_AHEAD_CASES = {"": 1.5, ", 1 in 50 persistent": 1.2, ", consumerWindowSize=0": 0.9, ", Redis 1 ms away": None, ", AMQP": None}
 """The gain to reach, by the end of the kind's name."""
 SETTINGS |= {f"read ahead{case}": {"non_persistent": "read_ahead"} for case in READ_AHEAD_CASES}
+WORK = {f"{milliseconds} ms of work,": milliseconds / 1000 for milliseconds in (8, 14, 20, 30)}
+"""The seconds for which a handler works before it sends, by the kind."""
 _resources = ExitStack()
 atexit.register(_resources.close)
 
@@ -232,6 +236,15 @@ RATIOS += tuple(
 )
 RATIOS += tuple(
     Ratio(
+        name=f"Artemis 5 ms away, Java client: {kind} handlers send, to plain ones",
+        ours=partial(rate, kind, kind, 5, "send"),
+        theirs=partial(rate, "plain", "plain", 5, "send"),
+        pairs=3,
+    )
+    for kind in (*WORK, "keyed", "batch")
+)
+RATIOS += tuple(
+    Ratio(
         name=f"Classic {delay} ms away, Java client: handlers send, and each send is confirmed, to Spring JMS",
         ours=partial(rate, "plain", "Classic", delay, "send"),
         theirs=partial(rate, "spring", "Classic", delay, "send"),
@@ -257,7 +270,7 @@ RATIOS += tuple(
 
 def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
     worker = jmsclient.Worker(url, history=f"redis://127.0.0.1:{redis}")
-    tally, waits = mmap.mmap(os.open(file, os.O_RDWR), 0), handler == "wait"
+    tally, seconds = mmap.mmap(os.open(file, os.O_RDWR), 0), 0.005 if handler == "wait" else WORK.get(kind)
 
     def finish(order: dict, delivery: jmsclient.Delivery) -> None:
         if handler == "send":
@@ -265,17 +278,22 @@ def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency:
         tally[order["id"]] = 1
 
     def book(order: dict, delivery: jmsclient.Delivery) -> None:
-        if waits:
-            time.sleep(0.005)
+        if seconds:
+            time.sleep(seconds)
         finish(order, delivery)
 
     async def book_async(order: dict, delivery: jmsclient.Delivery) -> None:
-        if waits:
-            await asyncio.sleep(0.005)
+        if seconds:
+            await asyncio.sleep(seconds)
         finish(order, delivery)
 
+    def book_batch(deliveries: list[jmsclient.Delivery]) -> None:
+        for delivery in deliveries:
+            finish(json.loads(delivery.message.body), delivery)
+
     source = f"{queue}?readAheadAllowed=YES" if kind.startswith("read ahead") else queue
-    worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(book_async if kind == "async" else book)
+    function = {"async": book_async, "batch": book_batch}.get(kind, book)
+    worker.trigger(source, **{"concurrency": int(concurrency), **SETTINGS.get(kind, {})})(function)
     worker.run()
 
 
