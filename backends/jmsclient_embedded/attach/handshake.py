@@ -12,6 +12,7 @@ from typing import Any
 from jmsclient.errors import ConfigurationError, StoreInUseError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer
+from jmsclient.transport.endpoint import EMBEDDED_PRODUCT
 from jmsclient_embedded.attach.frames import ProtocolError
 from jmsclient_embedded.attach.values import from_json, to_json
 from jmsclient_embedded.parameters import BrokerParameters, parse_parameters
@@ -68,7 +69,7 @@ def parse_response(hello: Mapping[str, Any]) -> tuple[Peer, Capabilities]:
     capabilities = from_json(hello.get("capabilities"))
     if not isinstance(capabilities, Capabilities):
         raise ProtocolError("the handshake response has no capabilities")
-    return Peer(product=PRODUCT, version=str(hello.get("version"))), capabilities
+    return Peer(product=EMBEDDED_PRODUCT, version=str(hello.get("version"))), capabilities
 
 
 def check_protocol(hello: Mapping[str, Any], peer_name: str) -> None:

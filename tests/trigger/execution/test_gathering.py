@@ -6,6 +6,7 @@ The send queue runs on a manual clock, which moves only while a batch is sent. S
 import threading
 import time
 from contextlib import ExitStack
+from functools import partial
 from queue import SimpleQueue
 
 import pytest
@@ -13,7 +14,7 @@ import pytest
 from jmsclient import Delivery, Worker, connect, errors
 from jmsclient.testing import ManualClock
 from jmsclient.trigger.execution import publisher
-from jmsclient.trigger.execution.gathering import MAX_WAIT
+from jmsclient.trigger.execution.gathering import MAX_WAIT, Gathering
 from jmsclient.trigger.execution.send_queue import SendQueue
 from tests.support.waiting import wait_until
 
@@ -31,16 +32,18 @@ class Rig:
 
     def send(self, destination, contents, deadline, terms):
         self._batches.put(" ".join(content.body() for content in contents))
-        seconds, error = self.results.get(timeout=10)
+        seconds, error = self.results.get(timeout=30)  # outlasts `next_batch`, because a failed send ends a wait
         self.clock.advance(seconds)
         if error:
             raise error
 
-    def start(self, resources, url, deliver, **settings):
+    def start(self, resources, url, deliver, join=None, **settings):
         self._deliver = deliver
         self.worker = Worker(url)
 
-        @self.worker.trigger("orders", error_destination="DLQ", **settings)
+        declare = partial(self.worker.join, join, "or", "key") if join else partial(self.worker.trigger, "orders")
+
+        @declare(error_destination="DLQ", **settings)
         def forward(text: str, delivery: Delivery):
             name, *queues = text.split()
             for queue in queues or ["out"]:
@@ -82,6 +85,7 @@ def start(backend, monkeypatch):
     class SteppedQueue(SendQueue):
         def __init__(self, trigger, clock, resources, check, send, mode):
             super().__init__(trigger, rig.clock, resources, check, rig.send, mode)
+            rig.queue = self
 
         def submit(self, publications, on_done):
             super().submit(publications, on_done)
@@ -137,8 +141,11 @@ def test_batch_does_not_wait_for_handlers_that_were_slow_the_last_time(waiting):
     assert waiting.next_batch() == "4"
 
 
-def test_light_traffic_never_waits(start):
-    rig = start(concurrency=3)
+@pytest.mark.parametrize(
+    "settings", [{"concurrency": 3}, {"join": ["orders", "returns"]}, {"micro_batch": 2, "history": "memory:"}]
+)
+def test_light_traffic_never_waits(start, settings):
+    rig = start(**settings)
     rig.alternate()
     rig.confirm()
     assert rig.next_batch() == "3"
@@ -150,6 +157,13 @@ def test_serial_trigger_never_waits(start):
         rig.order(name)
         assert rig.next_batch() == name
         rig.confirm()
+
+
+def test_single_handler_with_micro_batches_never_waits(start):
+    rig = start(concurrency=1, micro_batch=2, history="memory:")
+    rig.alternate()
+    rig.confirm()
+    assert rig.next_batch() == "3"
 
 
 def test_embedded_broker_never_gathers(start, request):
@@ -169,6 +183,14 @@ def test_stop_ends_the_wait(waiting):
     stopping.join()
 
 
+def test_no_wait_begins_during_a_stop(start):
+    rig = start()
+    rig.queue.stop_gathering()
+    rig.alternate()
+    rig.confirm()
+    assert rig.next_batch() == "3"
+
+
 def test_call_for_another_destination_does_not_wait_and_ends_the_wait(waiting):
     waiting.order("4 audit")
     assert {waiting.next_batch(), waiting.next_batch()} == {"3", "4"}
@@ -181,6 +203,13 @@ def test_second_destination_of_a_call_never_waits(waiting):
     assert waiting.next_batch() == "4"
     waiting.order("5")
     assert waiting.next_batch() == "5"
+
+
+def test_batch_after_a_refusal_never_waits(start):
+    rig = start()
+    rig.alternate()
+    rig.results.put((BATCH_TIME, errors.MessageTooLargeError("2")))
+    assert rig.next_batch() == "3"
 
 
 def test_retries_of_a_refused_batch_never_wait(start):
@@ -198,3 +227,14 @@ def test_retries_of_a_refused_batch_never_wait(start):
     rig.order("6")
     rig.confirm()
     assert rig.next_batch() == "4"
+
+
+def test_wait_is_for_one_destination_and_a_surplus_call_does_not_renew_it():
+    gathering = Gathering(2)
+    gathering.on_sent("out", freed=1, waiting=1, began_at=0.0, now=0.02)
+    gathering.on_call("out", 0.02)
+    gathering.on_sent("out", freed=1, waiting=1, began_at=0.02, now=0.04)
+    assert gathering.ends_at("audit") < 0.04 < gathering.ends_at("out")
+    for _ in range(2):
+        gathering.on_call("out", 0.04)
+        assert gathering.ends_at("out") < 0.04
