@@ -6,7 +6,8 @@ from contextlib import suppress
 import pytest
 
 from jmsclient import Delivery, JmsClientError, Worker, connect
-from jmsclient.errors import ResourceAllocationError
+from jmsclient.errors import ResourceAllocationError, SendError
+from jmsclient_amqp.links.sender import AmqpSender
 from tests.support.amqp.rabbitmq import channel_to, texts
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -97,3 +98,38 @@ def test_late_reply_harms_no_later_reply(request, start_proxy, name, events, bro
         assert receive_texts(consumer, 2) == ["tea", "coffee"]
         wait_until(lambda: worker.triggers[name].counters["completed"] == 4)
     assert texts(events, "link_lost") == []
+
+
+def test_queue_deleted_before_a_senders_first_message_is_declared_again(rabbitmq42_url, name, monkeypatch):
+    real_open = AmqpSender.open
+
+    def open_and_delete(sender, deadline):
+        monkeypatch.setattr(AmqpSender, "open", real_open)
+        sender.open(deadline)
+        connection.administration.delete_destination(name)
+
+    with connect(rabbitmq42_url) as connection:
+        session = connection.create_session()
+        producer = session.create_producer(name)
+        monkeypatch.setattr(AmqpSender, "open", open_and_delete)
+        with pytest.raises(SendError, match="released"):
+            producer.send("refused")
+        producer.send("stored")
+        assert receive_texts(session.create_consumer(name), 1) == ["stored"]
+
+
+@pytest.mark.parametrize("prefix", ["jmsclient.temporary.", "amq.gen-", "amq.dyn-"])
+def test_reply_to_a_missing_temporary_queue_is_dropped(rabbitmq42_url, name, events, prefix):
+    import pika
+
+    worker = Worker(rabbitmq42_url)
+
+    @worker.trigger(name)
+    def answer(delivery: Delivery):
+        delivery.reply("late")
+
+    with worker:
+        with channel_to(rabbitmq42_url) as channel:
+            channel.basic_publish("", name, b"request", pika.BasicProperties(reply_to=prefix + name))
+        wait_until(lambda: worker.triggers[name].counters["completed"] == 1)
+    assert len(texts(events, "reply_dropped")) == 1

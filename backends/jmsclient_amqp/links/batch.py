@@ -68,6 +68,10 @@ class SendBatch:
         return max(len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in self.messages)
 
     @property
+    def is_any_released(self) -> bool:
+        return any(outcome is not None and outcome.code == RELEASED for outcome in self.outcomes)
+
+    @property
     def finished(self) -> bool:
         return self.remaining == 0 or self.error is not None or (self.cancelled and self.in_flight == 0)
 
