@@ -102,6 +102,8 @@ class Dispositions:
             return
         first = unwrap_serial(performative.first, self.next_number)
         last = first if performative.last is None else unwrap_serial(performative.last, self.next_number)
+        if last < first:  # the range names no delivery
+            return
         self._report_outcome(first, last + 1, outcome or UNKNOWN_OUTCOME, settled=performative.settled)
         if outcome is ACCEPTED_OUTCOME and performative.settled and first == last:
             self._install_fast_path(body, channel)

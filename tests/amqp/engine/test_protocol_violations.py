@@ -221,17 +221,14 @@ class RandomFrames:
         return bytes(data)
 
 
-GREETING = b"".join(
-    [
-        HEADER,
-        raw(Open("server", max_frame_size=512)),
-        raw(Begin(0, 0, 10, 10)),
-        *(
-            raw(Attach(name, handle, name == "c", source=Source("q"), target=Target("q"), initial_delivery_count=0))
-            for handle, name in enumerate("abc")
-        ),
-    ]
-)
+GREETING = [
+    HEADER + raw(Open("server", max_frame_size=512)),
+    raw(Begin(0, 0, 10, 10)),
+    *(
+        raw(Attach(name, handle, name == "c", source=Source("q"), target=Target("q"), initial_delivery_count=0))
+        for handle, name in enumerate("abc")
+    ),
+]
 
 
 def conversations(seed: int) -> Iterator[int]:
@@ -244,7 +241,9 @@ def conversations(seed: int) -> Iterator[int]:
         links: list[ReceivingLink | SendingLink] = [session.receiver(name, Source(name), Target(name)) for name in "ab"]
         sender = session.sender("c", Source("c"), Target("c"))
         links.append(sender)
-        engine.receive(GREETING)
+        for answer in GREETING:
+            take_output(engine)
+            engine.receive(answer)
         frame_count = 0
         try:
             while frame_count < FRAMES_PER_CONNECTION and not engine.remote_closed:
@@ -253,7 +252,8 @@ def conversations(seed: int) -> Iterator[int]:
                 for link in links:
                     if isinstance(link, ReceivingLink):
                         for run in link.take().runs:
-                            link.settle(list(range(run.first, run.first + len(run.messages))), ACCEPT)
+                            if not run.settled:
+                                link.settle(list(range(run.first, run.first + len(run.messages))), ACCEPT)
                         link.grant(1)
                         assert link._size <= 2000
                     elif link.credit and link.local_state.name == "OPEN":
