@@ -286,3 +286,23 @@ def test_long_fuzz_run_raises_only_engine_error() -> None:
     """Set JMSCLIENT_TEST_FRAMES to change the number of frames, which is also the seed."""
     frames = int(os.environ.get("JMSCLIENT_TEST_FRAMES", "30000"))
     fuzz(frames, frames)
+
+
+@pytest.mark.parametrize("last", [0, 1])
+def test_disposition_with_a_reversed_range_is_ignored(last: int) -> None:
+    engine = Engine(container="client", idle_timeout=30.0, max_frame=4096, max_message=2000)
+    engine.open()
+    session = engine.session()
+    for name in "ab":
+        session.receiver(name, Source(name), Target(name))
+    sender = session.sender("c", Source("c"), Target("c"))
+    for answer in (*GREETING, raw(Flow(0, 10, 0, 10, handle=2, delivery_count=0, link_credit=4))):
+        take_output(engine)
+        engine.receive(answer)
+    sender.send([b"x"] * 4)
+    take_output(engine)
+    engine.receive(raw(Disposition(True, 2, last, settled=False, state=ACCEPT.encoded)))
+    assert not take_output(engine)
+    assert not sender.take_outcomes()
+    engine.receive(raw(Disposition(True, 0, 3, settled=True, state=ACCEPT.encoded)))
+    assert [count for _, count, _ in sender.take_outcomes()] == [4]
