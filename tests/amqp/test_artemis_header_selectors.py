@@ -1,0 +1,220 @@
+"""Tests topic selectors that name a JMS header, which Artemis does not translate. No subscription may lose its backlog."""
+
+import json
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from jmsclient import ConfigurationError, IllegalStateError, Topic, Worker, WorkerOptions, connect
+from jmsclient_amqp.links import header_selectors, subscriptions
+from tests.support.brokers.artemis import STRICT
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+SELECTOR, TRANSLATED = "JMSPriority > 6 OR urgent", "AMQPriority > 6 OR urgent"
+LANES = {"transacted": True, "concurrency": 3}
+
+
+class Alarms:
+    """A new topic, the name for its subscription, and the texts that its workers have handled."""
+
+    def __init__(self, url, connection):
+        self.url, self.connection = url, connection
+        self.name = f"s{secrets.token_hex(6)}"
+        self.topic = Topic(f"{STRICT}{self.name}")
+        self.runs = []
+        connection.administration.create_topic(self.topic.name)
+
+    def worker(self, url=None, client_id=None, **settings):
+        def page(text: str):
+            self.runs.append(text)
+
+        worker = Worker(url or self.url, history="memory:", options=WorkerOptions(client_id=client_id))
+        worker.trigger(self.topic, **{"subscription": self.name, "selector": SELECTOR, **settings})(page)
+        return worker
+
+    def publish(self):
+        """Send messages that match nothing, only the header, and only the property."""
+        self.connection.send(self.topic, "routine")
+        self.connection.send(self.topic, "by header", priority=8)
+        self.connection.send(self.topic, "by property", properties={"urgent": True})
+
+    def expect(self, *texts):
+        wait_until(lambda: len(self.runs) >= len(texts))
+        assert sorted(self.runs) == sorted(texts)
+
+    def prepare(self, queue_filter, queue=None):
+        """Create the subscription's queue, as an administrator would."""
+        queue = {"name": queue or f"{self.name}:global", "address": self.topic.name, "routing-type": "MULTICAST"}
+        self._control.call("broker", "createQueue", json.dumps({**queue, "filter-string": queue_filter}))
+
+    def filters(self):
+        return [queue["filter"] for queue in self._control.list_all("listQueues", "address", self.topic.name)]
+
+    @property
+    def _control(self):
+        return self.connection._core.transport.administration()._control
+
+
+@pytest.fixture
+def alarms(artemis_url):
+    with connect(artemis_url) as connection:
+        yield Alarms(artemis_url, connection)
+
+
+def warnings(events):
+    return [event.text for event in events if event.name == "header_not_matched"]
+
+
+@pytest.mark.parametrize(
+    ("selector", "expected"),
+    [
+        ("JMSPriority BETWEEN 7 AND 9 AND JMSTimestamp > 0 AND JMSMessageID LIKE 'ID:%'", "stored"),
+        ("'PERSISTENT' = JMSDeliveryMode", "stored"),
+        ("JMSDeliveryMode IN ('NON_PERSISTENT') AND note = 'JMSPriority'", "fleeting"),
+        ("JMSDeliveryMode NOT LIKE 'P%' AND kind = 'PERSISTENT'", "fleeting"),
+        ("JMSDeliveryMode LIKE 'D%' OR JMSPriority = 8", "stored"),
+    ],
+)
+def test_consumer_gets_the_messages_that_its_headers_select(alarms, events, selector, expected):
+    consumer = alarms.connection.create_session().create_consumer(alarms.topic, selector)
+    properties = {"note": "JMSPriority", "kind": "PERSISTENT"}
+    alarms.connection.send(alarms.topic, "stored", priority=8, properties=properties)
+    alarms.connection.send(alarms.topic, "fleeting", persistent=False, properties=properties)
+    assert consumer.receive(TIMEOUT).body == expected
+    assert consumer.receive(0) is None
+    assert (consumer.selector, warnings(events)) == (selector, [])
+
+
+@pytest.mark.parametrize("settings", [{}, LANES], ids=["one lane", "several lanes"])
+def test_two_workers_create_and_resume_one_translated_subscription(alarms, events, settings):
+    def run_two(action):
+        with ExitStack() as stack, ThreadPoolExecutor() as pool:
+            list(pool.map(stack.enter_context, [alarms.worker(**settings), alarms.worker(**settings)]))
+            action()
+
+    run_two(lambda: None)
+    for _ in range(10):
+        alarms.publish()
+    run_two(lambda: alarms.expect(*["by header", "by property"] * 10))
+    assert (alarms.filters(), warnings(events)) == ([TRANSLATED], [])
+
+
+@pytest.mark.parametrize("settings", [{}, LANES, {"adopt": "shared"}], ids=["one lane", "several lanes", "adopted"])
+def test_untranslated_subscription_keeps_its_backlog_and_warns_at_each_start(alarms, events, settings):
+    alarms.prepare(SELECTOR)  # as 0.14.0 created it
+    for _ in range(10):
+        alarms.publish()
+    with alarms.worker(**settings), alarms.worker(**settings):
+        alarms.expect(*["by property"] * 10)
+    assert alarms.filters() == [SELECTOR]
+    assert [TRANSLATED in text and "new subscription name" in text for text in warnings(events)] == [True, True]
+
+
+@pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])
+def test_second_link_of_a_connection_attaches_with_the_subscriptions_text(alarms, queue_filter):
+    alarms.prepare(queue_filter)
+    alarms.publish()
+    first, second = (
+        alarms.connection.create_session().create_shared_durable_consumer(alarms.topic, alarms.name, SELECTOR) for _ in range(2)
+    )
+    first.close()
+    assert second.receive(TIMEOUT).body == ("by header" if queue_filter == TRANSLATED else "by property")
+    assert alarms.filters() == [queue_filter]
+
+
+@pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])
+def test_user_who_may_only_consume_opens_a_prepared_queue(artemis, alarms, events, queue_filter):
+    alarms.prepare(queue_filter)
+    alarms.publish()
+    with alarms.worker(artemis.as_application(alarms.url)):
+        alarms.expect("by property", *["by header"] * (queue_filter == TRANSLATED))
+    assert len(warnings(events)) == (queue_filter == SELECTOR)
+
+
+def test_refused_lookup_does_not_count_as_a_missing_subscription(alarms, monkeypatch):
+    alarms.prepare(SELECTOR)
+    alarms.publish()
+
+    def refuse(lookup):
+        lookup._link.detach()
+        lookup.lost(IllegalStateError("the lookup failed"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(subscriptions.SubscriptionLookup, "on_event", refuse)
+        with pytest.raises(IllegalStateError, match="the lookup failed"):
+            alarms.worker().start()
+    with alarms.worker():
+        alarms.expect("by property")
+
+
+def test_changed_selector_and_rollback_are_refused_and_keep_the_backlog(alarms, monkeypatch):
+    with alarms.worker():
+        pass
+    alarms.publish()
+    with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
+        alarms.worker(selector="JMSPriority > 7").start()
+    monkeypatch.setattr(header_selectors, "artemis_filter", lambda selector: selector)  # 0.14.0 translates nothing
+    with pytest.raises(ConfigurationError, match=f"with selector '{TRANSLATED}', not for"):
+        alarms.worker().start()
+    with alarms.worker(selector=TRANSLATED):
+        alarms.expect("by header", "by property")
+
+
+@pytest.mark.parametrize("adopt", ["shared", "unshared"])
+def test_adopted_subscription_is_created_with_its_own_text(alarms, events, adopt):
+    with alarms.worker(client_id=alarms.name, adopt=adopt):
+        assert (alarms.filters(), len(warnings(events))) == ([SELECTOR], 1)
+
+
+@pytest.mark.parametrize(
+    ("method", "options"),
+    [("create_durable_consumer", {}), ("create_durable_consumer", {"no_local": True}), ("create_shared_durable_consumer", {})],
+)
+def test_sessions_durable_subscription_keeps_its_text_and_backlog_and_can_change(alarms, events, method, options):
+    with connect(alarms.url, client_id=alarms.name) as connection:
+        subscribe = getattr(connection.create_session(), method)
+        subscribe(alarms.topic, alarms.name, SELECTOR, **options).close()
+        alarms.publish()
+        with subscribe(alarms.topic, alarms.name, SELECTOR, **options) as consumer:
+            assert consumer.receive(TIMEOUT).body == "by property"
+        assert len(warnings(events)) == 2
+        subscribe(alarms.topic, alarms.name, "JMSPriority > 7", **options).close()
+    assert alarms.filters()[0].startswith("JMSPriority > 7")
+
+
+def test_second_consumer_of_an_unshared_subscription_is_refused(alarms):
+    with connect(alarms.url, client_id=alarms.name) as connection:
+        session = connection.create_session()
+        first = session.create_durable_consumer(alarms.topic, alarms.name, SELECTOR)
+        with first, pytest.raises(IllegalStateError, match="has a consumer open"):
+            session.create_durable_consumer(alarms.topic, alarms.name, SELECTOR)
+
+
+def test_shared_consumer_and_named_queue_keep_their_text_and_warn(alarms, events):
+    alarms.prepare(SELECTOR, alarms.name)
+    session = alarms.connection.create_session()
+    queue = Topic(f"{alarms.topic.name}::{alarms.name}")
+    with session.create_consumer(queue, SELECTOR), session.create_shared_consumer(alarms.topic, alarms.name, SELECTOR):
+        assert (alarms.filters(), len(warnings(events))) == ([SELECTOR, SELECTOR], 2)
+
+
+def test_other_selector_keeps_its_text_and_needs_no_lookup(alarms, events, monkeypatch):
+    monkeypatch.delattr(subscriptions, "SubscriptionLookup")
+    selector = "JMSType = 'JMSPriority' AND kind = 'PERSISTENT'"
+    alarms.connection.create_session().create_shared_durable_consumer(alarms.topic, alarms.name, selector)
+    assert (alarms.filters(), warnings(events)) == ([selector], [])
+
+
+@pytest.mark.full
+def test_workers_reconnect_with_each_subscriptions_text(artemis, alarms):
+    alarms.prepare(SELECTOR)
+    with alarms.worker(), alarms.worker(subscription=f"{alarms.name}new"):
+        artemis.kill()
+        artemis.start()
+        alarms.publish()
+        alarms.expect("by property", "by header", "by property")
+    with connect(alarms.url) as alarms.connection:
+        assert sorted(alarms.filters()) == [TRANSLATED, SELECTOR]
