@@ -42,11 +42,15 @@ def unsubscribe_command(name: str, client_id: str | None = None) -> str:
     return command_line(f"subscriptions unsubscribe {quote_argument(name, 'NAME')}{owner}")
 
 
-def definition_changed(spec: ReceiverSpec, existing: str) -> ConfigurationError:
-    """Return the error for a subscription whose `existing` definition, as text, differs from `spec`."""
+def definition_changed(spec: ReceiverSpec, existing: str, hint: str = "") -> ConfigurationError:
+    """Return the error for a subscription whose `existing` definition, as text, differs from `spec`.
+
+    `hint` is a sentence about another possible cause, which precedes the remedies.
+    """
+    advice = f"{hint} Otherwise give the trigger" if hint else "Give the trigger"
     return ConfigurationError(
         f"subscription {spec.name!r} exists for {existing}, not for {describe_definition(spec.destination.address, spec.selector)}"
-        ", and changing it would delete its waiting messages. Give the trigger a new subscription name, and let the old "
+        f", and changing it would delete its waiting messages. {advice} a new subscription name, and let the old "
         f"version finish the old messages. To delete them instead, run: {unsubscribe_command(str(spec.name))}"
     )
 

@@ -163,6 +163,18 @@ def test_changed_selector_and_rollback_are_refused_and_keep_the_backlog(alarms, 
         alarms.expect("by header", "by property")
 
 
+def test_changed_topic_is_refused_with_a_hint_about_prefixes_and_keeps_the_backlog(alarms):
+    with alarms.worker():
+        pass
+    alarms.publish()
+    topic, alarms.topic = alarms.topic, Topic(f"jms.topic.{alarms.topic.name}")
+    with pytest.raises(ConfigurationError, match=r"exists for another topic .* multicastPrefix, .* leave that prefix out"):
+        alarms.worker().start()
+    alarms.topic = topic
+    with alarms.worker():
+        alarms.expect("by header", "by property")
+
+
 @pytest.mark.parametrize("adopt", ["shared", "unshared"])
 def test_adopted_subscription_is_created_with_its_own_text(alarms, events, adopt):
     with alarms.worker(client_id=alarms.name, adopt=adopt):
