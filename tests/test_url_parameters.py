@@ -57,7 +57,7 @@ def template(query):
 
 
 BOOLEANS = {
-    **attributes(amqp, "verify", "insecure_plain", "announced_backups"),
+    **attributes(amqp, "verify", "insecure_plain", "announced_backups", "check_addresses"),
     **attributes(embedded, "attach", "private"),
     **{f"{kind.value}_paused": lambda query, kind=kind: embedded(query).startup[kind] for kind in PauseKind},
     **attributes(template, *(f"{kind.value}_paused_at_startup" for kind in PauseKind)),
@@ -142,6 +142,7 @@ def test_destination_name_parameter_keeps_its_case():
     ("parse", "name"),
     [
         (jvm, "transactions"),
+        (jvm, "check_addresses"),
         (jvm, "sessions"),
         (jvm, "poll_interval"),
         (jvm, "profile"),

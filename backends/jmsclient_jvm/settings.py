@@ -25,6 +25,7 @@ PARAMETERS = (
     "profile",
     "insecure_plain",
     "obey_defreada",
+    "check_addresses",
 )
 _TLS_NAME = re.compile(r"(?i)tls|ssl|store|cert|^ca_?file|^key_|verify")
 _TLS_ADVICE = (
@@ -49,6 +50,7 @@ class JvmSettings:
     client_prefetch: bool | None
     detects_profile: bool
     insecure_plain: bool
+    check_addresses: bool
 
 
 def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
@@ -73,6 +75,7 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
         client_prefetch=url_parameters.choice("client_prefetch", default=None, choices={"auto": None, "on": True, "off": False}),
         detects_profile=url_parameters.choice("profile", default=True, choices={"auto": True, "none": False}),
         insecure_plain=url_parameters.boolean("insecure_plain", default=False),
+        check_addresses=url_parameters.boolean("check_addresses", default=True),
         classpath=expand_classpath(classpath_text(parameters)),
     )
 

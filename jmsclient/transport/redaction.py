@@ -29,6 +29,7 @@ _HARMLESS_PARAMETERS = frozenset({
     "max_message_bytes", "max_reconnect_attempts", "max_reconnect_delay", "port", "provider", "reconnect", "sasl", "socket_timeout",
     "ssl_ca_certs", "sslmode", "sslrootcert", "store", "verify", "vhost", "randomize",
     "bindings", "ccdt", "channel", "classpath", "factory", "poll_interval", "profile", "sessions", "tls", "transactions",
+    "check_addresses",
 })  # fmt: skip
 _SECRET_PARAMETERS = frozenset({"key_password", "password", "sentinel_password", "ssl_password", "sslpassword"})
 

@@ -54,6 +54,15 @@ def test_requeue_goes_to_a_subscription_unless_it_is_known_to_be_discarded(addre
             transport.check_queue(Queue("a::q"), [line("rate")], None)
 
 
+def test_without_the_check_of_addresses_a_queue_of_another_address_is_reached():
+    profile, transport = Profile(), JvmTransport.__new__(JvmTransport)
+    transport.context = Mock()
+    profile.check_addresses = transport.context.settings.check_addresses = False
+    profile.listed_queue = transport._inspect = lambda *_: QueueDefinition("b", is_subscription=False, selector=None)
+    profile.check_qualified_queue(None, None, Queue("a::q"))
+    assert transport.check_queue(Queue("a::q"), [line("rate")], None) == Queue("a::q")
+
+
 @pytest.mark.parametrize(
     ("temporary_queue", "is_probed"),
     [

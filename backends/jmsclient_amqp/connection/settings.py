@@ -30,6 +30,7 @@ _SERVICE_BUS_SUFFIX: Final = ".servicebus.windows.net"
 _PARAMETERS: Final = (
     "sasl", "insecure_plain", "vhost", "idle_timeout", "max_frame_bytes", "provider", "ca_file", "cert_file", "key_file",
     "key_password", "verify", "drain_timeout", "max_message_bytes", "declare", "capabilities", "announced_backups",
+    "check_addresses",
 )  # fmt: skip
 _EQUIVALENT_PARAMETERS: Final = {
     "heartbeat": "idle_timeout=SECONDS",
@@ -58,6 +59,7 @@ class Settings:
         capabilities: The path of a file of measured broker behaviour, written by `jmsclient probe`.
         declare: The type with which to declare a missing queue, if the broker does not create queues itself.
         verify: Whether to verify the broker's certificate.
+        check_addresses: Whether to refuse a send to Artemis's `ADDRESS::QUEUE` if the queue belongs to another address.
     """
 
     host: str
@@ -81,6 +83,7 @@ class Settings:
     key_password: str | None = field(default=None, repr=False)
     verify: bool = True
     announced_backups: bool = True
+    check_addresses: bool = True
 
     @property
     def loopback(self) -> bool:
@@ -147,6 +150,7 @@ def parse_endpoint(endpoint: Endpoint) -> Settings:
         capabilities=query.get("capabilities"),
         declare=parameters.choice("declare", _DECLARE_CHOICES["quorum"], _DECLARE_CHOICES),
         announced_backups=parameters.boolean("announced_backups", default=True),
+        check_addresses=parameters.boolean("check_addresses", default=True),
         ca_file=query.get("ca_file"),
         cert_file=query.get("cert_file"),
         key_file=query.get("key_file"),

@@ -26,9 +26,9 @@ def is_artemis(session: Any) -> bool | None:
     return _UUID.fullmatch(name) is not None
 
 
-def check_through_qpid(session: Any, destination: Destination) -> None:
+def check_through_qpid(session: Any, destination: Destination, *, check_addresses: bool) -> None:
     """Raise NotAQueueError unless the destination is known to be a queue, because Qpid JMS always states a sender's kind."""
-    if not check_by_probing(destination, partial(_refusal, session), find_queue=lambda _: None):
+    if not check_by_probing(destination, partial(_refusal, session), find_queue=lambda _: None, check_addresses=check_addresses):
         raise SubscriptionAsQueueError.of(destination)
 
 

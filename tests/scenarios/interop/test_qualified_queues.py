@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from jmsclient import connect
+from jmsclient import InvalidDestinationError, Queue, connect
+from jmsclient.message import MessageKind, PlainContent
 from tests.support.brokers.artemis import VISITOR
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, QPID_JMS_CLIENT, fetch, jvm_url
 
@@ -75,6 +76,32 @@ def test_send_is_stored_or_refused_and_creates_no_other_queue(url, artemis):
         for (case, (is_stored, _, other)), address, outcome in zip(CASES.items(), addresses, done.stdout.split(), strict=True):
             depths = {address.target: int(is_stored)} | ({address.name: 0} if other else {})
             assert (outcome, address.depths()) == ("stored" if is_stored else "refused", depths), case
+
+
+def test_without_the_check_of_addresses_a_routed_send_is_stored_and_a_subscription_is_refused(url, artemis):
+    unchecked_url = f"{url}{'&' if '?' in url else '?'}check_addresses=no"
+    with connect(artemis.url) as connection:
+        control, name = connection.administration._control, f"a{secrets.token_hex(4)}"
+        queues = {"wildcard": (f"{name}.#", QUEUE), "diverted": (f"{name}-new", QUEUE), "subscription": (f"{name}.#", SUBSCRIPTION)}
+        for queue, (address, settings) in queues.items():
+            definition = {"name": f"{name}-{queue}", "address": address, "auto-create-address": True, **settings}
+            control.call("broker", "createQueue", json.dumps(definition))
+        divert = {"name": name, "address": f"{name}-old", "forwarding-address": f"{name}-new", "exclusive": True}
+        control.call("broker", "createDivert", json.dumps(divert))
+        targets = f"{name}.eu::{name}-wildcard", f"{name}-old::{name}-diverted", f"{name}.eu::{name}-subscription"
+        done = python("-c", SEND, unchecked_url, *targets)
+        assert done.stdout.split() == ["stored", "stored", "refused"], done.stderr
+        depths = {queue["name"]: int(queue["messageCount"]) for queue in control.list_all("listQueues")}
+        assert [depths[f"{name}-{queue}"] for queue in queues] == [1, 1, 0]
+
+
+def test_without_the_check_of_addresses_a_requeue_still_checks_the_filter(artemis):
+    with connect(f"{artemis.url}?check_addresses=no") as connection:
+        address = Address(connection, QUEUE | {"filter-string": "x = 1"}, None)
+        with pytest.raises(InvalidDestinationError, match="has a filter"):
+            connection._core.transport.check_queue(
+                Queue(f"old::{address.target}"), [PlainContent(kind=MessageKind.MESSAGE, body=None)], None
+            )
 
 
 @pytest.mark.parametrize("selector", ["x IS NULL", "x = 1"])

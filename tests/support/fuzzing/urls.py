@@ -22,11 +22,11 @@ _RECONNECT = "reconnect=yes max_reconnect_attempts=3 initial_reconnect_delay=1 m
 _TLS = "ca_file=empty cert_file=empty key_file=empty verify=yes"
 _AMQP = (
     f"{_RECONNECT} sasl=PLAIN insecure_plain=yes vhost=shop idle_timeout=30 max_frame_bytes=1024 provider=artemis drain_timeout=5 "
-    "max_message_bytes=100000 declare=classic capabilities=binary announced_backups=no heartbeat=5"
+    "max_message_bytes=100000 declare=classic capabilities=binary announced_backups=no check_addresses=no heartbeat=5"
 )
 _JVM = (
     f"{_RECONNECT} classpath=empty factory=a.Factory transactions=no sessions=2 poll_interval=1 timed_receive=no profile=none "
-    "obey_defreada=yes set.brokerURL=tcp://other.invalid:1 jndi.java.naming.provider.url=t3://other.invalid"
+    "obey_defreada=yes check_addresses=no set.brokerURL=tcp://other.invalid:1 jndi.java.naming.provider.url=t3://other.invalid"
 )
 _IBM = f"{_JVM} {_TLS} tls=yes ccdt=empty bindings=. cipher_suite=ANY_TLS12 peer_name=CN%3Da"
 _REDIS = (

@@ -12,8 +12,10 @@ from jmsclient.transport.contract import NotAQueueError
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
 
-def find_route(control: ArtemisControl, destination: Destination, messages: Sequence[Content]) -> Destination | None:
-    """Return the address through which `messages` reach the consumers of `destination`, or None if no queue exists yet.
+def find_route(
+    control: ArtemisControl, destination: Destination, messages: Sequence[Content], *, check_addresses: bool
+) -> Destination | None:
+    """Return the address through which `messages` reach the consumers of `destination`, or None if it has no queue of its own.
 
     Raises:
         NotAQueueError: The queue may discard one of the messages, or the address has only subscriptions.
@@ -24,7 +26,11 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
     if anycast := [queue for queue in queues if queue["routingType"] == "ANYCAST"]:
         _check_stored(destination, anycast, messages)
         return destination
-    queues_with_name = [queue for queue in control.list_all("listQueues", "name", name) if address in ("", queue["address"])]
+    queues_with_name = control.list_all("listQueues", "name", name)
+    if queues_with_name and address not in ("", queues_with_name[0]["address"]):
+        if not check_addresses:  # the user has said that the address leads to this queue
+            _check_stored(destination, queues_with_name, messages)
+        return None
     if queues_with_name:
         _check_stored(destination, queues_with_name, messages)
         # The routing type must match the queue's type, even if the name is fully qualified.
