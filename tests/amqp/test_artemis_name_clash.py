@@ -70,6 +70,24 @@ def test_reply_reaches_a_queue_or_topic_even_if_browsing_is_forbidden(artemis, p
         assert replies.receive(TIMEOUT).text == "tea"
 
 
+def test_reply_to_a_queue_gives_a_topic_of_the_same_name_no_copy(artemis):
+    name = "t" + secrets.token_hex(4)
+    worker = Worker(artemis.url, history=None)
+
+    @worker.trigger(f"requests.{name}")
+    def echo(message: Message, delivery: Delivery):
+        delivery.reply(message)
+
+    with connect(artemis.url) as connection, worker:
+        connection.administration.create_topic(name)
+        connection.send(name, "order")  # adds the queue to the address
+        replies, subscriber = (connection.create_session().create_consumer(kind(name)) for kind in (Queue, Topic))
+        connection.send(f"requests.{name}", "tea", reply_to=Queue(name))
+        assert [replies.receive(TIMEOUT).text for _ in range(2)] == ["order", "tea"]
+        connection.send(Topic(name), "news")
+        assert subscriber.receive(TIMEOUT).text == "news"
+
+
 def test_reply_to_a_missing_queue_is_stored_if_browsing_is_forbidden(artemis):
     name = BLIND + secrets.token_hex(4)
     worker = Worker(artemis.url, history=None)
