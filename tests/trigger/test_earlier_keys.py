@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient import Message, Worker, connect
+from jmsclient import Message, TriggerOptions, Worker, connect
 from jmsclient.message import Content, PlainContent
 from tests.support.waiting import wait_until
 
@@ -43,6 +43,25 @@ def test_message_whose_earlier_reading_has_no_key_runs_once(jms, monkeypatch):
         jms.send("orders", text, correlation_id="1")
     jms.settled()
     assert runs == ["first"]
+
+
+@pytest.mark.parametrize("body_check", [True, lambda message: message.text], ids=["body", "function"])
+def test_hash_of_the_earlier_reading_marks_no_reused_id(jms, monkeypatch, body_check):
+    worker, runs = Worker(history="memory:"), []
+
+    @worker.trigger("orders", options=TriggerOptions(body_check=body_check), in_doubt="run")
+    def handle(order: str) -> None:
+        runs.append(order)
+
+    def misread(content):
+        return PlainContent(kind=content.kind, body=content.body().replace("é", "?"), properties=dict(content.properties()))
+
+    monkeypatch.setattr(Content, "earlier_reading", misread)
+    jms.run(worker)
+    for text in ("caf?", "café", "thé"):
+        jms.send("orders", text, properties={"uuid": "1"})
+        jms.settled()
+    assert runs == ["caf?", "thé"]
 
 
 def test_elements_without_text_are_distinguished_by_their_attributes(jms):

@@ -1,13 +1,15 @@
-"""Recognises a message that the history knows only by the key that an earlier release gave it.
+"""Recognises a message that the history knows only by the key or the body hash that an earlier release gave it.
 
-Rules: TR-32.
+Rules: TR-32, TR-47.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from jmsclient.history.entries import Entry, Reply
+from jmsclient.message import Message
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId
 from jmsclient.trigger.execution.dead_letters import failed_run
@@ -18,7 +20,7 @@ from jmsclient.trigger.state.effects import (
     PolicySteps,
     ReadEntries,
 )
-from jmsclient.trigger.state.work_item import WorkItem
+from jmsclient.trigger.state.work_item import WorkItem, body_hash
 
 
 class EarlierKeyPolicy:
@@ -33,6 +35,8 @@ class EarlierKeyPolicy:
         in_doubt: Callable[[WorkItem, InDoubtReason], PolicySteps],
     ) -> None:
         self._declaration = context.declaration
+        body_check = context.declaration.options.body_check
+        self._hashed_parts = context.declaration.context.isolate(body_check) if callable(body_check) else True
         self._disposal = disposal
         self._claim_again = claim_again
         self._in_doubt = in_doubt
@@ -60,6 +64,17 @@ class EarlierKeyPolicy:
                     yield from self._disposal.undo_claim(item)
                 return (yield from self._in_doubt(item, "key_changed"))
         return None
+
+    def adopt_earlier_hash(self, item: WorkItem) -> None:
+        """Keep an id from counting as reused if its entry has the hash of the message's earlier reading."""
+        stored_hash = item.entry.body_hash if item.entry is not None else None
+        if stored_hash is None or item.body_hash in (None, stored_hash):
+            return
+        if (reading := item.arrival.content.earlier_reading()) is None:
+            return
+        with suppress(BaseException):  # the body is unreadable, or the application's `body_check` raised
+            if body_hash(Message.received(reading, item.arrival.delivery_count), self._hashed_parts) == stored_hash:
+                item.body_hash = stored_hash
 
 
 def _is_known_dead_letter(item: WorkItem, current_entry: Entry | None, earlier_entry: Entry) -> bool:
