@@ -190,6 +190,8 @@ class IoLoop:
         for _ in range(len(commands)):
             command, first, second = commands.popleft()
             command(first, second)
+        while self.engine.has_events:  # the engine has refused a link by itself, so no input will follow
+            self._owner.on_event()
         now = self.clock.monotonic()
         timers = self._timers
         while timers and timers[0][0] <= now:

@@ -30,6 +30,7 @@ from jmsclient_amqp.engine.performatives import (
     Open,
     Performative,
     Symbols,
+    Transfer,
     Value,
     decode_performative,
     encode_composite,
@@ -200,6 +201,11 @@ class Engine(AmqpEndpoint):
 
     # -- input ------------------------------------------------------------------------------------------------------
 
+    @property
+    def has_events(self) -> bool:
+        """Whether `events` would return any."""
+        return bool(self._events)
+
     def events(self) -> list[EngineEvent]:
         """Return the events since the last call, in order."""
         if not self._events:
@@ -280,13 +286,16 @@ class Engine(AmqpEndpoint):
         size: int
         size, data_offset, kind, channel = FRAME_HEADER.unpack_from(view, offset)
         body_start = data_offset * 4
-        if not 8 <= body_start <= size <= self.max_frame or kind:
+        # Brokers exceed the limit when they repeat or quote a long name, so any frame but a transfer may fill the read buffer.
+        if not 8 <= body_start <= size <= max(self.max_frame, READ_BUFFER_SIZE) or kind:
             raise self.fail(FRAMING_ERROR, f"a frame of {size} bytes and type {kind} whose body begins at {body_start}")
         if offset + size > end:
             return offset
         if body_start < size:  # a frame without a body is a heartbeat
             body = view[offset + body_start : offset + size]
             performative, payload_offset = decode_performative(body)
+            if size > self.max_frame and isinstance(performative, Transfer):
+                raise self.fail(FRAMING_ERROR, f"a transfer frame of {size} bytes")
             self._dispatch(channel, performative, body, payload_offset)
         return int(offset + size)
 

@@ -9,11 +9,12 @@ from __future__ import annotations
 from typing import Any
 
 from jmsclient_amqp.engine.context import SessionContext
-from jmsclient_amqp.engine.errors import Condition
+from jmsclient_amqp.engine.errors import FRAME_SIZE_TOO_SMALL, Condition
 from jmsclient_amqp.engine.events import EventType
-from jmsclient_amqp.engine.performatives import Attach, Detach, Flow, Source, Symbols, Target, Terminus, Value
+from jmsclient_amqp.engine.frames import FRAME_HEADER
+from jmsclient_amqp.engine.performatives import Attach, Detach, Flow, Source, Symbols, Target, Terminus, Value, encode_composite
 from jmsclient_amqp.engine.serial import MASK
-from jmsclient_amqp.engine.states import CLOSED, OPEN, AmqpEndpoint, FrameRole
+from jmsclient_amqp.engine.states import CLOSED, FRESH, OPEN, AmqpEndpoint, FrameRole
 
 UNSETTLED, SETTLED, MIXED = range(3)
 """The values of snd-settle-mode: the sender pre-settles no deliveries, all deliveries, or some."""
@@ -55,25 +56,49 @@ class Link(AmqpEndpoint):
     ) -> None:
         """Send an attach frame, to open the link or to respond to the peer.
 
-        With `pre_settled`, deliveries are settled when sent.
+        With `pre_settled`, deliveries are settled when sent. If the attach or its response cannot fit in a frame, nothing is sent,
+        and the link closes as if the peer had refused it.
         """
-        if self.advance_local(FrameRole.OPENS):
-            self.handle = self.session.allocate_handle(self)
-            self.session.write(
-                Attach(
-                    self.name,
-                    self.handle,
-                    self.is_receiver,
-                    SETTLED if pre_settled else UNSETTLED,
-                    source=source,
-                    target=target,
-                    initial_delivery_count=None if self.is_receiver else self.count & MASK,
-                    offered_capabilities=offered,
-                    desired_capabilities=desired,
-                    properties=properties,
-                )
-            )
-            self._on_either_attach()
+        if self.local_state is not FRESH:
+            return
+        attach = Attach(
+            self.name,
+            MASK,  # the longest handle, until the link has one
+            self.is_receiver,
+            SETTLED if pre_settled else UNSETTLED,
+            source=source,
+            target=target,
+            initial_delivery_count=None if self.is_receiver else self.count & MASK,
+            offered_capabilities=offered,
+            desired_capabilities=desired,
+            properties=properties,
+        )
+        if self.remote_state is FRESH and (excess := self._describe_excess(attach)):
+            self._refuse(Condition(FRAME_SIZE_TOO_SMALL, excess))
+            return
+        self.advance_local(FrameRole.OPENS)
+        self.handle = self.session.allocate_handle(self)
+        self.session.write(attach._replace(handle=self.handle))
+        self._on_either_attach()
+
+    def _describe_excess(self, attach: Attach) -> str | None:
+        """Say which frame limit the attach would exceed, if any. The peer's response repeats at least the name and the address."""
+        engine = self.session.engine
+        size = FRAME_HEADER.size + len(encode_composite(attach))
+        if size > engine.remote_max_frame:
+            return f"the request has {size} bytes, but the broker's frames hold {engine.remote_max_frame}"
+        node = attach.source if self.is_receiver else attach.target
+        address = node.address or "" if isinstance(node, Source | Target) else ""
+        if (size := len((self.name + address).encode())) > engine.max_frame:
+            return f"the broker's response would have over {size} bytes, but max_frame_bytes is {engine.max_frame}"
+        return None
+
+    def _refuse(self, condition: Condition) -> None:
+        """Close a link of which the peer knows nothing."""
+        self.local_state = self.remote_state = CLOSED
+        self.detached = self.closed = True
+        self.condition = condition
+        self.session.engine.add_event(EventType.CLOSED, self)
 
     def close(self, condition: Condition | None = None) -> None:
         """Send a closing detach, which makes the peer delete the link's terminus."""

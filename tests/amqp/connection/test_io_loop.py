@@ -23,6 +23,8 @@ BUFFER_SIZE = 1 << 14
 class Engine:
     """A fake engine that counts its input and fails on a zero byte."""
 
+    has_events = False
+
     def __init__(self) -> None:
         self.incoming = bytearray(BUFFER_SIZE)
         self.fed = 0

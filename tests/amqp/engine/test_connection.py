@@ -7,8 +7,8 @@ import pytest
 from jmsclient_amqp.engine.connection import READ_BUFFER_SIZE, Engine
 from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.events import EventType
-from jmsclient_amqp.engine.frames import HEADER, MIN_MAX_FRAME_SIZE, SASL_HEADER
-from jmsclient_amqp.engine.performatives import Begin, Close, Open
+from jmsclient_amqp.engine.frames import HEADER, MIN_MAX_FRAME_SIZE, SASL_HEADER, frame
+from jmsclient_amqp.engine.performatives import Attach, Begin, Close, Detach, Open, Target, Transfer, encode_composite
 from jmsclient_amqp.engine.states import FRESH
 from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, take_output
 
@@ -165,3 +165,39 @@ def test_client_rejects_sessions_and_links_initiated_by_peer() -> None:
     with pytest.raises(EngineError, match="only the client may begin sessions"):
         pair.run()
     assert pair.client.local_state is not FRESH
+
+
+@pytest.mark.parametrize(
+    ("client", "server", "address", "fits"),
+    [
+        (9000, 1000, "n" * 900, True),
+        (9000, 1000, "n" * 1000, False),
+        (1000, 9000, "n" * 997, True),
+        (1000, 9000, "n" * 998, False),
+        (1000, 9000, "\u20ac" * 400, False),
+    ],
+    ids=["within the peer's", "beyond the peer's", "within ours", "beyond ours", "multi-byte"],
+)
+def test_link_attaches_only_if_its_names_fit_in_both_frame_sizes(client, server, address, fits):
+    pair = Pair(client={"max_frame": client}, server={"max_frame": server})
+    session, _ = pair.session()
+    link = session.sender("out", None, Target(address))
+    events = pair.run()
+    assert any(isinstance(performative, Attach) for _, performative, _ in pair.to_server) == fits
+    if not fits:
+        assert (events, link.condition.name) == ([(EventType.CLOSED, link)], "amqp:frame-size-too-small")
+    assert pair.sender(session, "next")[0].remote_open
+
+
+def test_refusal_that_quotes_a_long_name_may_exceed_max_frame_size():
+    pair = Pair(client={"max_frame": 1000})
+    link, other = pair.sender()
+    pair.client.receive(raw(Detach(other.handle, True, Condition("amqp:not-found", "n" * 2000))))
+    assert link.condition.name == "amqp:not-found"
+
+
+def test_transfer_may_not_exceed_max_frame_size():
+    pair = Pair(client={"max_frame": 1000})
+    _, other = pair.receiver(credit=1)
+    with pytest.raises(EngineError, match="framing-error"):
+        pair.client.receive(frame(0, encode_composite(Transfer(other.handle, 0, b"tag", 0)) + bytes(1000)))

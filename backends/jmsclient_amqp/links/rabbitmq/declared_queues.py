@@ -24,7 +24,7 @@ from jmsclient.transport.openings import QueueUnavailableError
 from jmsclient.transport.replies import is_reply_queue
 from jmsclient.transport.subscriptions import definition_changed
 from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
-from jmsclient_amqp.connection.errors import link_refused, queue_unavailable
+from jmsclient_amqp.connection.errors import exceeds_frame, link_refused, queue_unavailable
 from jmsclient_amqp.links.rabbitmq.bindings import Binding, Bindings
 from jmsclient_amqp.links.rabbitmq.link_pair import BLOCKS_PUBLISHERS, BlockedError, LinkPair, RabbitMqReply, RefusedError
 from jmsclient_amqp.links.rabbitmq.subscription_names import TOPIC_EXCHANGE, SubscriptionNames
@@ -101,7 +101,10 @@ class DeclaredQueues:
     def _queue_name(self, destination: Destination) -> str:
         if destination.name.startswith(DEAD_LETTER_EXCHANGE):
             raise InvalidDestinationError(f"{destination.name} can only be an error_destination; name the exchange or its queue")
-        return self._context.product.address_format.queue_name(destination)
+        name = self._context.product.address_format.queue_name(destination)
+        if (size := len(queue_path(name))) > (limit := self._context.engine.max_frame):  # no link could attach to that queue
+            raise exceeds_frame(f"queue {name!r}", f"its address has {size} bytes, but max_frame_bytes is {limit}")
+        return name
 
     def _bind(self, name: str, destination: Destination, deadline: float | None) -> None:
         for text in destination.bindings:
