@@ -12,6 +12,7 @@ from jmsclient.concurrency.waits import run_blocking
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
+    InvalidDestinationError,
     JmsClientError,
     SendError,
     TransactionInDoubtError,
@@ -105,6 +106,17 @@ def test_transaction_with_a_refused_send_commits_nothing(broker, transaction, te
     transaction.commit(None)
     assert broker.arrived == ["later"]
     assert (transaction.slot.session is java_session) == transaction.slot.is_for_receiving
+
+
+@pytest.mark.parametrize("name", ["replies.*", "replies.#"])
+def test_refused_wildcard_fails_its_send_instead_of_the_commit(broker, transaction, monkeypatch, name):
+    monkeypatch.setattr(producer, "java_name", lambda _: name)
+    sender = transaction.open_sender(OUT, None)
+    send(sender, "accepted")
+    with pytest.raises(InvalidDestinationError):
+        send(sender, "wild")
+    transaction.commit(None)
+    assert broker.arrived == ["accepted"]
 
 
 def test_refused_message_with_a_duplicate_id_gets_no_commit_that_would_store_its_id(broker):

@@ -1,13 +1,14 @@
 """An Artemis for `fake_jms_sends.py` that answers each send after its latency, and whose commit ignores a refused send.
 
-It refuses a text that starts with "bad" or "gone". Like the real client, a session fails a request that meets a late refusal.
+It refuses a text that starts with "bad", "gone" or "wild". Like the real client, a session fails a request that meets a late
+refusal.
 """
 
 from types import SimpleNamespace
 
 import jpype
 
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient_jvm.errors import CreationDeniedError
 from tests.support.fake_jms_sends import FakeBroker, FakeJavaThread, JavaError, SendingSession
 
@@ -71,7 +72,11 @@ class AnsweredSession(SendingSession):
 
     def _send(self, target, content, *arguments):
         text, broker = content.body(), self.broker
-        errors = {"bad": JmsClientError("rejected by policy"), "gone": CreationDeniedError("may not create it")}
+        errors = {
+            "bad": JmsClientError("rejected by policy"),
+            "gone": CreationDeniedError("may not create it"),
+            "wild": InvalidDestinationError("no wildcards"),
+        }
         error = next((error for start, error in errors.items() if text.startswith(start)), None)
         if error is None:
             super()._send(target, content, *arguments)

@@ -94,4 +94,5 @@ class DirectSender(JvmSender):
                     work.has_sends = had_sends or not isinstance(self._context.translate(exception), _REFUSALS)
                     raise
                 producer.check_late_reply()
+                producer.check_wildcard()
                 progress.receipts.append(producer.apply_headers(content, *sent))
