@@ -30,6 +30,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "on_a_loop": "jmsclient.concurrency.waits:on_event_loop",
         "wait_here": "jmsclient.concurrency.waits:run_blocking",
     },
+    "jmsclient.transport.sender": {"SuspectedTooLargeError": "jmsclient.errors:ConnectionLostError"},
     # Deprecated names of the embedded broker
     "jmsclient_embedded.pauses": {
         "at_start": "jmsclient_embedded.pauses:paused_at_startup",

@@ -1,0 +1,126 @@
+"""A large dead letter that keeps ending the connection is sent apart, and is then parked or held."""
+
+import pytest
+
+from jmsclient import ConnectionLostError, Message, Worker, WorkerOptions
+from jmsclient.history import open_history
+from jmsclient.jms.sending.apart import APART_INTERVAL
+from jmsclient.trigger.policies import disposal
+from jmsclient.trigger.state.effects import Wait
+from tests.support.frame_limit import TOO_LARGE, LimitedBackend
+from tests.support.waiting import run_while_ticking, wait_until
+
+pytestmark = pytest.mark.rule("TR-45")
+
+
+@pytest.fixture
+def backend(monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.state.oversized_letters._losses", {})  # the whole process shares the counts
+    with LimitedBackend(monkeypatch) as limited:
+        yield limited
+
+
+@pytest.fixture
+def tick_until(clock):
+    return lambda condition: wait_until(lambda: condition() or clock.advance(0.5))
+
+
+@pytest.fixture
+def start(backend, clock, with_manual_clock):
+    """Start a worker whose handler fails for all but "good", and return the names that it has handled."""
+    workers, runs, options = [], [], WorkerOptions(client_id="shop")
+
+    def start(history, *, size=TOO_LARGE, persistent=True):
+        workers.append(worker := with_manual_clock(Worker(backend.shared_url, name="shop", history=history, options=options)))
+
+        @worker.trigger("Q", name="book", error_destination="failed")
+        def book(message: Message):
+            runs.append(message.text.strip())
+            if message.text != "good":
+                raise ValueError("not an order")
+
+        backend.deliver("Q", "X".ljust(size), persistent=persistent)
+        worker.start()
+        return runs
+
+    yield start
+    run_while_ticking(clock, workers[0].stop)
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_letter_is_parked_after_it_has_ended_two_connections_of_its_own(start, backend, tick_until, tmp_path, is_written):
+    backend.is_written = is_written
+    runs = start(url := f"sqlite:{tmp_path / 'history.db'}")
+    backend.deliver("Q", "good")
+    tick_until(lambda: "good" in runs and not backend.waiting("Q") and not backend.unsettled("Q"))
+    assert backend.losses == ["shared", "shared", "own", "own"]
+    with open_history(url, namespace="shop") as history:
+        assert len(list(history.scan_parked("book"))) == 1
+
+
+@pytest.mark.parametrize("history", [None, "memory:"])
+def test_held_letter_delays_no_other_and_arrives_once_after_the_limit_is_raised(start, backend, tick_until, clock, history):
+    runs = start(history)
+    backend.deliver("Q", "good")
+    tick_until(lambda: "good" in runs and backend.losses.count("own") > 4)
+    assert backend.losses.count("shared") == 2
+    backend.lose_link()  # the broker restarts
+    backend.limit = 2 * TOO_LARGE
+    tick_until(lambda: backend.names("failed") and not backend.waiting("Q") and not backend.unsettled("Q"))
+    end = clock.monotonic() + 2 * APART_INTERVAL
+    tick_until(lambda: clock.monotonic() > end)
+    assert backend.names("failed") == ["X"]
+
+
+def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, monkeypatch):
+    delays = []
+    monkeypatch.setattr(disposal, "Wait", lambda seconds, **options: delays.append(seconds) or Wait(seconds, **options))
+    start(None)
+    tick_until(lambda: backend.losses.count("own") > 6)
+    assert max(delays[3:]) == APART_INTERVAL
+
+
+def test_held_letter_that_the_broker_may_have_lost_is_not_given_up(start, backend, tick_until, clock):
+    start(None, persistent=False)
+    tick_until(lambda: backend.losses.count("own") > 3)
+    backend.refuse_connect(ConnectionLostError("restarting"))
+    backend.lose_link()
+    backend._state.queues.drop("queue:///Q")
+    end = clock.monotonic() + 10
+    tick_until(lambda: clock.monotonic() > end)
+    backend.refuse_connect(None)
+    backend.limit = 2 * TOO_LARGE
+    tick_until(lambda: backend.names("failed"))
+
+
+def test_failure_to_connect_does_not_count(start, backend, tick_until, tmp_path):
+    def refuse():
+        raise ConnectionLostError("too many connections")
+
+    backend.before_own_connect = refuse
+    start(f"sqlite:{tmp_path / 'history.db'}")
+    tick_until(lambda: len(backend.losses) > 4)
+    backend.limit = 2 * TOO_LARGE
+    tick_until(lambda: backend.names("failed"))
+    assert set(backend.losses) == {"shared"}
+
+
+def test_lost_sender_on_a_live_connection_does_not_count(start, backend, tick_until, tmp_path):
+    def detach():
+        raise ConnectionLostError("the queue's node is down")
+
+    backend.before_own_send = detach
+    start(f"sqlite:{tmp_path / 'history.db'}")
+    tick_until(lambda: len(backend.own_connections) > 2)
+    backend.limit, backend.before_own_send = 2 * TOO_LARGE, lambda: None
+    tick_until(lambda: backend.names("failed"))
+    assert backend.losses == ["shared", "shared"]
+
+
+def test_small_letter_is_never_sent_apart(start, backend, tick_until, tmp_path):
+    backend.limit = 0
+    start(f"sqlite:{tmp_path / 'history.db'}", size=0)
+    tick_until(lambda: len(backend.losses) > 4)
+    backend.limit = TOO_LARGE
+    tick_until(lambda: backend.names("failed"))
+    assert not backend.own_connections
