@@ -4,10 +4,11 @@ import sqlite3
 import time
 from contextlib import closing
 
-from jmsclient import Delivery, JmsClientError, Session, UnsupportedFeatureError, Worker
+from jmsclient import Delivery, JmsClientError, Session, Topic, UnsupportedFeatureError, Worker
+from jmsclient.history import open_history
 from jmsclient.outbox import Outbox
-from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_until
+from tests.acceptance.catalogue import also_transacted, scene, scenes
+from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 DELAY = 2.0
 NO_SCHEDULER = 'a delayed message arrives early, because the scheduler of ActiveMQ Classic is off; set schedulerSupport="true"'
@@ -77,6 +78,53 @@ def send_to_a_missing_queue_fails_only_its_own_message(stage, **settings):
     with worker:
         expect("output", stage.texts(stage.output, 2), ["before", "after"])
         expect("dead letters", stage.texts(stage.failed, 1), ["refused"])
+
+
+@scenes(
+    {
+        "wildcard_destination_holds_up_no_other_message": {},
+        "wildcard_destination_holds_up_no_other_message_when_transacted": {"transacted": True},
+        "wildcard_destination_holds_up_no_other_message_of_an_outbox": {"outbox": True},
+    }
+)
+def wildcard_destination_holds_up_no_other_message(stage, **settings):
+    """Newer Artemis versions refuse the wildcard. It is a topic, so a broker that accepts it keeps no message."""
+    if stage.target.topic is None:
+        raise NotApplicable("TOPIC")
+    wildcard = Topic(f"{stage.namespace}.*")
+    history_url = f"sqlite:{stage.folder / 'refusals.db'}"  # the target's history would keep a refused message
+    shipped, dead_letters = [], []
+
+    def route(order: str, delivery: Delivery):
+        delivery.send(wildcard if order == "odd" else stage.output, order)
+
+    def ship(order: str):
+        shipped.append(order)
+
+    def set_aside():
+        dead_letters.extend(dead.text for dead in stage.drain(stage.failed))
+        with open_history(history_url, namespace=stage.namespace) as history:
+            return len(dead_letters) + sum(backlog.refused for backlog in history.outbox.backlog(TRIGGER))
+
+    worker = stage.worker(route, history=history_url, **settings)
+    worker.trigger(stage.output, name="shipping", error_destination=stage.failed)(ship)
+    refusals = 1 if is_refused(stage, wildcard) else 0
+    stage.send("before", "odd", "after")
+    with worker:
+        wait_for_runs(shipped, 2)
+        wait_until(lambda: set_aside() >= refusals, TIMEOUT, message="The refused message was not set aside.")
+        stage.wait_for_returns()
+    expect("runs of the second trigger", sorted(shipped), ["after", "before"])
+    expect("dead letters and refused outbox messages", set_aside(), refusals)
+    expect("lost connections", stage.events.count("link_lost"), 0)
+
+
+def is_refused(stage, destination):
+    try:
+        stage.send("test", to=destination)
+    except JmsClientError:
+        return True
+    return False
 
 
 @scene
