@@ -1,12 +1,14 @@
 """Every kind of body, property and header, through a forward, a dead letter, a saved file and a parked message."""
 
-from jmsclient import Delivery, Message, Status
+from jmsclient import Delivery, Message, MessageKind, Status
 from jmsclient.transport.registry import parse_failover_urls, uses_java
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, wait_until
+from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, expect, wait_until
 
 OBJECT_AS_BYTES = {f"{route} object: body was 'object', is 'serialised bytes'" for route in ("saved", "parked")}
 """The one difference that docs/howto/jms-providers.md allows. JMS can create an ObjectMessage only from a deserialised object."""
+RARE_CHARACTERS = "\N{GRINNING FACE} \0 \U00020bb7 \N{REPLACEMENT CHARACTER}"
+"""Java's modified UTF-8 has its own form of the first three. A client that misreads them puts the last in their place."""
 
 
 def copies_by_route(stage, send, receive):
@@ -72,13 +74,15 @@ def java_messages_are_copied_whole(stage):
 
 @scene
 def python_messages_are_copied_whole(stage):
-    values = {"flag": True, "count": 2**40, "price": 0.1, "city": "Zürich"}
+    values = {"flag": True, "count": 2**40, "price": 0.1, "city": "Zürich", "review": RARE_CHARACTERS}
     bodies = {"text": "Grüße, 世界", "bytes": bytes(range(256)), "dict": values, "list": [1, "two"]}
+    bodies["map"] = {RARE_CHARACTERS: RARE_CHARACTERS, "scanned": "\N{REPLACEMENT CHARACTER}"}
     headers = {"correlation_id": "request-17", "type": "order", "priority": 7, "reply_to": stage.output}
 
     def send():
         for kind, body in bodies.items():
-            stage.connection.send(stage.source, body, properties={"uuid": kind, **values}, **headers)
+            options = {"kind": MessageKind.MAP} if kind == "map" else {}
+            stage.connection.send(stage.source, body, properties={"uuid": kind, **values}, **headers, **options)
         return list(bodies)
 
     def fields(message):
@@ -86,6 +90,9 @@ def python_messages_are_copied_whole(stage):
         return attributes | {name: repr(message.properties.get(name)) for name in values}
 
     def receive(queue, count):
-        return {message.properties["uuid"]: fields(message) for message in stage.receive(queue, count)}
+        messages = {message.properties["uuid"]: message for message in stage.receive(queue, count)}
+        expect("property", messages["map"].properties["review"], RARE_CHARACTERS)
+        expect("map", messages["map"].body, bodies["map"])
+        return {kind: fields(message) for kind, message in messages.items()}
 
     compare_copies(stage, send, receive)

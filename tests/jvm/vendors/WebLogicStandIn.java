@@ -9,8 +9,10 @@ import javax.naming.*;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.command.ActiveMQObjectMessage;
 import org.apache.activemq.command.ActiveMQDestination;
+import org.apache.activemq.command.ActiveMQMapMessage;
 import org.apache.activemq.command.ActiveMQQueue;
 import org.apache.activemq.command.ActiveMQTopic;
+import org.apache.activemq.util.MarshallingSupport;
 
 /** Imitates WebLogic's documented thread-bound security and JMS extensions on an in-process ActiveMQ broker. */
 public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
@@ -133,6 +135,11 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                 // A network delivers an object's bytes without the padding of the sender's buffer.
                 if (result instanceof org.apache.activemq.command.ActiveMQObjectMessage object && object.getContent() != null) {
                     object.getContent().compact();
+                }
+                // Classic's client misreads emoji and NUL in a map, unless it is made to decode the texts at once.
+                if (result instanceof ActiveMQMapMessage map && map.getContent() != null) {
+                    var content = new java.io.DataInputStream(new org.apache.activemq.util.ByteArrayInputStream(map.getContent()));
+                    map.getContentMap().putAll(MarshallingSupport.unmarshalPrimitiveMap(content, true));
                 }
                 Class<?> type = method.getReturnType();
                 boolean guarded = type.getSimpleName().matches("Connection|Session|MessageProducer|MessageConsumer");
