@@ -1,6 +1,6 @@
 """Checks the test reports of a CI run: every test ran, none was skipped, no process crashed, and few tests were flaky.
 
-The argument is a folder with these files for each test step so far:
+The arguments are a folder, and the step to check. The flaky tests of all steps count. The folder has these files for each step:
 
 - `STEP.log` and `STEP.xml`: the output and the JUnit report of the first run.
 - `STEP.again`: the JUnit report of the second run, if any test failed in the first. The Wine step leaves only this file.
@@ -28,11 +28,15 @@ def name_of(case: ElementTree.Element) -> str:
     return f"{case.get('classname')}::{case.get('name')}"
 
 
-def find_problems(folder: Path) -> Iterator[str]:
-    for log in folder.glob("*.log"):
+def has_passed(case: ElementTree.Element) -> bool:
+    return case.find("failure") is None and case.find("error") is None
+
+
+def find_problems(folder: Path, step: str) -> Iterator[str]:
+    for log in folder.glob(f"{step}.log"):
         for crash in re.findall(r"\[gw\d+\] node down: .*", log.read_text(encoding="utf-8", errors="replace")):
             yield f"{log.stem}: a test process crashed or hung: {crash}"
-    for report in folder.glob("*.xml"):
+    for report in folder.glob(f"{step}.xml"):
         cases = read_cases(report)
         ran = len({name_of(case) for case in cases})
         output = report.with_suffix(".log").read_text(encoding="utf-8", errors="replace")
@@ -46,11 +50,12 @@ def find_problems(folder: Path) -> Iterator[str]:
                 yield f"{report.stem}: skipped {name_of(case)}: {skipped.get('message')}"
 
 
-def main(folder: Path) -> int:
-    unsteady = [f"{report.stem}: {name_of(case)}" for report in folder.glob("*.again") for case in read_cases(report)]
+def main(folder: Path, step: str = "*") -> int:
+    repeated = [(report.stem, case) for report in folder.glob("*.again") for case in read_cases(report)]
+    unsteady = [f"{its_step}: {name_of(case)}" for its_step, case in repeated if has_passed(case)]
     for name in unsteady:
         print(f"unsteady, passed when it was run again: {name}", file=sys.stderr)
-    problems = list(find_problems(folder))
+    problems = list(find_problems(folder, step))
     if len(unsteady) > MAX_UNSTEADY:
         problems.append(f"{len(unsteady)} tests were unsteady, and at most {MAX_UNSTEADY} may be")
     for problem in problems:
@@ -59,4 +64,4 @@ def main(folder: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    sys.exit(main(Path(sys.argv[1]), *sys.argv[2:]))

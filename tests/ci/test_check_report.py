@@ -35,6 +35,15 @@ def test_check_rejects_flaky_skipped_and_missing_tests(tmp_path, capsys, files, 
     assert (problem or "") in capsys.readouterr().err
 
 
+def test_failed_report_of_another_step_does_not_fail_a_resumed_run(tmp_path):
+    failed = {"long.log": "[gw0] node down: killed", "long.xml": junit(1), "long.again": junit(9, "<failure/>")}
+    for name, text in {"quick.log": "4 workers [5 items]", "quick.xml": junit(5), **failed}.items():
+        (tmp_path / name).write_text(text)
+    assert check(tmp_path, "quick") == 0
+    (tmp_path / "wine.again").write_text(junit(4))
+    assert check(tmp_path, "quick") == 1
+
+
 @pytest.mark.slow
 def test_crashed_test_process_fails_ci(tmp_path, capsys):
     (tmp_path / "test_crash.py").write_text("import os\ndef test_crash():\n    os._exit(1)\n")

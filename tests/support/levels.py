@@ -2,6 +2,7 @@
 
 `make test` runs the quick tests, which are neither `real` nor `slow`. `.ci/run` adds the others, except those marked `full`, which
 are left to `.ci/run --full`. This plugin gives that marker to the tests that repeat a check. A test can also carry it directly.
+`--part` selects one of the parts that `.ci/run --full` runs as stages.
 """
 
 from __future__ import annotations
@@ -125,6 +126,17 @@ LONG_RUNS = (
 )
 """Patterns of tests that repeat checks at a larger size, on a cluster or through another client, or that check a check."""
 
+JAVA_PROVIDERS = ("core", "ibm_mq", "openmq", "openwire", "qpid_jms", "strict_core", "weblogic", "wildfly")
+PARTS = {
+    "java-scenes": tuple(f"acceptance/test_scenes.py::*[{provider}-*" for provider in JAVA_PROVIDERS),
+    "other-scenes": ("acceptance/*",),
+    "backends": ("amqp/*", "conformance/*", "embedded/*", "jvm/*"),
+    "scenarios": ("scenarios/*",),
+    "histories": ("history/*", "outbox/*", "trigger/*"),
+    "rest": (),
+}
+"""Patterns that divide the long tests. A test belongs to the first part that matches it, or else to the rest."""
+
 
 def matches(test_id: str, patterns: tuple[str, ...]) -> bool:
     return any(fnmatchcase(test_id, f"tests/{pattern}".replace("[", "[[]")) for pattern in patterns)
@@ -145,6 +157,14 @@ def is_repetition(test_id: str, all_ids: set[str]) -> bool:
     return matches(test_id, LONG_RUNS) or not all_ids.isdisjoint(originals(test_id))
 
 
+def part_of(test_id: str) -> str:
+    return next((part for part, patterns in PARTS.items() if matches(test_id, patterns)), "rest")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=list(PARTS), help="run only this part of the long tests")
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Keep a quick run from importing the files that have no quick test."""
     if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
@@ -162,3 +182,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         item.extra_keyword_matches.update(SELECTABLE_FIXTURES.intersection(item.fixturenames))
         if is_repetition(test_id, all_ids):
             item.add_marker(pytest.mark.full)
+    if part := config.getoption("part", None):
+        items[:] = [item for item in items if part_of(item.nodeid) == part]
