@@ -62,18 +62,14 @@ class BenchArtemis(Artemis):
 
     def prepare(self) -> None:
         super().prepare()
-        file = self.folder / "etc" / "broker.xml"
-        text = file.read_text(encoding="utf-8")
-        for old, new in (
-            ("<persistence-enabled>true<", f"<persistence-enabled>{str(self._persistent).lower()}<"),
-            ("<journal-type>", "<security-enabled>false</security-enabled><journal-type>"),
-            ("protocols=AMQP;", "protocols=AMQP,CORE;amqpDuplicateDetection=false;"),
-            ("<journal-file-size>1M<", "<journal-file-size>10M<"),
-            ("<journal-datasync>false<", "<journal-datasync>true<"),
-        ):
-            assert old in text, old
-            text = text.replace(old, new)
-        file.write_text(text, encoding="utf-8")
+        replacements = {
+            "<persistence-enabled>true<": f"<persistence-enabled>{str(self._persistent).lower()}<",
+            "<journal-type>": "<security-enabled>false</security-enabled><journal-type>",
+            "protocols=AMQP;": "protocols=AMQP,CORE;amqpDuplicateDetection=false;",
+            "<journal-file-size>1M<": "<journal-file-size>10M<",
+            "<journal-datasync>false<": "<journal-datasync>true<",
+        }
+        self.edit_settings(replacements)
 
     def command(self) -> Sequence[str]:
         arguments = super().command()

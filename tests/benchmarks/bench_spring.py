@@ -74,8 +74,7 @@ def broker() -> BenchArtemis:
         server.prepare()
     except NotAvailable as reason:
         raise BenchmarkSkipped(f"Artemis cannot be started here: {reason}") from reason
-    file = server.folder / "etc" / "broker.xml"
-    file.write_text(file.read_text().replace("<journal-datasync>true<", "<journal-datasync>false<"))
+    server.edit_settings({"<journal-datasync>true<": "<journal-datasync>false<"})
     _resources.callback(server.kill)
     server.start()
     return server

@@ -23,11 +23,9 @@ class RefusingArtemis(ArtemisCore):
         super().prepare()
         rights = "".join(f'<permission type="{right}" roles="amq"/>' for right in ("createAddress", "createDurableQueue"))
         setting = f'<security-settings><security-setting match="readonly.#">{rights}</security-setting>'
-        file = self.folder / "etc" / "broker.xml"
         window = "<default-consumer-window-size>-1</default-consumer-window-size>"
         unbounded = f'<address-settings><address-setting match="unbounded.#">{window}</address-setting>'
-        text = file.read_text().replace("<address-settings>", unbounded)
-        file.write_text(text.replace("<security-settings>", setting).replace("BLOCK", "FAIL"))
+        self.edit_settings({"<address-settings>": unbounded, "<security-settings>": setting, "BLOCK": "FAIL"})
 
 
 def run_cases(name, url, folder, **variables):

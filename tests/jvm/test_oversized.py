@@ -26,8 +26,7 @@ class WideArtemis(ArtemisCore):
 
     def prepare(self):
         super().prepare()
-        file = self.folder / "etc" / "broker.xml"
-        file.write_text(file.read_text().replace("protocols=", "coreMaxFrameSize=4194304;protocols="))
+        self.edit_settings({"protocols=": "coreMaxFrameSize=4194304;protocols="})
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from jmsclient import connect
@@ -138,6 +138,15 @@ class EmbeddedArtemis(Broker):
         (self.folder / "etc").mkdir(parents=True)
         for name, text in files.items():
             (self.folder / "etc" / name).write_text(text, encoding="utf-8")
+
+    def edit_settings(self, replacements: Mapping[str, str]) -> None:
+        """Replace each key in `broker.xml` with its value, in order. A key that does not occur is an error."""
+        file = self.folder / "etc" / "broker.xml"
+        text = file.read_text(encoding="utf-8")
+        for old, new in replacements.items():
+            assert old in text, f"{file} does not contain {old!r}"
+            text = text.replace(old, new)
+        file.write_text(text, encoding="utf-8")
 
     def command(self) -> Sequence[str]:
         etc = self.folder / "etc"

@@ -46,11 +46,9 @@ class ArtemisCluster:
     def prepare(self) -> None:
         for node, other in (self.nodes, reversed(self.nodes)):
             node.prepare()
-            file = node.folder / "etc" / "broker.xml"
-            text, cluster = file.read_text(), _CLUSTER.format(own=node.port, other=other.port)
-            for end, addition in (("</core>", cluster), ("</address-settings>", _LIMITS), ("</addresses>", _QUEUES)):
-                text = text.replace(end, addition + end)
-            file.write_text(text)
+            cluster = _CLUSTER.format(own=node.port, other=other.port)
+            additions = {"</core>": cluster, "</address-settings>": _LIMITS, "</addresses>": _QUEUES}
+            node.edit_settings({end: addition + end for end, addition in additions.items()})
 
     def start(self) -> None:
         for node in self.nodes:

@@ -39,9 +39,8 @@ class ArtemisPair:
     def prepare(self) -> None:
         for role, node, other in (("primary", self.primary, self.backup), ("backup", self.backup, self.primary)):
             node.prepare()
-            file = node.folder / "etc" / "broker.xml"
-            text = file.read_text().replace(">data/", f">{self._store}/").replace("protocols=AMQP", "protocols=CORE,AMQP", 1)
-            file.write_text(text.replace(" </core>", _HIGH_AVAILABILITY.format(role=role, own=node.port, other=other.port)))
+            high_availability = _HIGH_AVAILABILITY.format(role=role, own=node.port, other=other.port)
+            node.edit_settings({">data/": f">{self._store}/", " </core>": high_availability})
 
     def start(self) -> None:
         self.primary.start()

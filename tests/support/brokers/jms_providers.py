@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 import shutil
 import subprocess
 import zipfile
@@ -77,8 +76,7 @@ class ArtemisCore(Artemis):
     def prepare(self) -> None:
         super().prepare()
         self.jars = fetch(ARTEMIS_CLIENT)
-        file = self.folder / "etc" / "broker.xml"
-        file.write_text(re.sub(r"protocols=[\w,]+", "protocols=AMQP,CORE", file.read_text()))
+        self.edit_settings({"protocols=AMQP;": "protocols=AMQP,CORE;"})  # on the TLS port too
 
     @property
     def url(self) -> str:
