@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
@@ -28,15 +27,6 @@ from jmsclient_jvm.slot import Slot
 RETRY_INTERVAL = 0.05
 
 
-class _SendRequest(NamedTuple):
-    """The arguments of one `send`, and the receipts of the messages that it has committed so far."""
-
-    messages: list[PlainContent]
-    room_deadline: float | None
-    confirm_timeout: float | None
-    receipts: list[Receipt]
-
-
 class CommittingSender(JvmSender):
     """Sends in transactions of its own."""
 
@@ -47,18 +37,24 @@ class CommittingSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        call = _SendRequest(list(messages), room_deadline, confirm_timeout, receipts=[])
-        yield from self._send_up_to(len(messages), call, self._deadline(room_deadline, confirm_timeout), time.monotonic())
-        return call.receipts
-
-    def _send_up_to(self, end: int, call: _SendRequest, deadline: float | None, waiting_since: float) -> WaitSteps[None]:
-        """Send the call's messages before the index `end` that have no receipt yet."""
-        messages, room_deadline, confirm_timeout, receipts = call
-        attempt = None
+        messages = list(messages)
+        receipts: list[Receipt] = []
+        end = len(messages)
+        rejection = attempt = None
+        deadline = self._deadline(room_deadline, confirm_timeout)
+        waiting_since = time.monotonic()
         try:
             while len(receipts) < end:
                 attempt = self._begin(messages[len(receipts) : end])
-                if part := attempt and (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts))):
+                try:
+                    part = attempt and (yield from self._finish(attempt, deadline, confirm_timeout, is_partial=bool(receipts)))
+                except SendRejectedError as error:  # the attempt was rolled back, so send the messages before that one again
+                    assert attempt is not None
+                    rejection = error
+                    end = len(receipts) + attempt.count_before(error.message_id)
+                    attempt = None
+                    continue
+                if part:
                     receipts += part
                     deadline = self._deadline(room_deadline, confirm_timeout)
                     waiting_since = time.monotonic()
@@ -68,27 +64,32 @@ class CommittingSender(JvmSender):
                 attempt = None
                 if len(receipts) < end and (self._gives_up(deadline, waiting_since) or (receipts and self._is_late)):
                     raise self._full_error()
-        except SendRejectedError as rejection:
-            assert attempt is not None
-            yield from self._end_at_rejection(rejection, attempt, call, deadline, waiting_since)
         except JmsClientError as error:
-            in_commit = attempt.messages if attempt and attempt.state is COMMITTING else ()
-            failure = self._failure(error, messages, receipts, len(receipts) + len(in_commit))
-            if isinstance(failure, SendError) and failure.in_doubt:
-                record_commit(self._destination, in_commit, is_confirmed=False)
+            failure = self._attempt_failure(error, messages, receipts, attempt)
             raise failure from failure.__cause__
+        if rejection is not None:
+            raise self._rejection_failure(rejection, messages[end:], receipts) from None
+        return receipts
 
-    def _end_at_rejection(
-        self, rejection: SendRejectedError, attempt: SendAttempt, call: _SendRequest, deadline: float | None, waiting_since: float
-    ) -> WaitSteps[None]:
-        """Send the messages before the rejected one again, and then raise SendError. As over AMQP, that error has no cause."""
-        end = len(call.receipts) + attempt.count_before(rejection.message_id)
-        yield from self._send_up_to(end, call, deadline, waiting_since)
-        unsent = [content.message_id or "" for content in call.messages[end:]]
-        failure = SendError(f"{self._name}: {rejection}", [receipt.message_id for receipt in call.receipts], unsent=unsent)
+    def _attempt_failure(
+        self, error: JmsClientError, messages: Sequence[PlainContent], receipts: Sequence[Receipt], attempt: SendAttempt | None
+    ) -> JmsClientError:
+        """Return the error of a send, and remember the messages of an attempt whose commit is in doubt."""
+        in_commit = attempt.messages if attempt and attempt.state is COMMITTING else ()
+        failure = self._failure(error, messages, receipts, len(receipts) + len(in_commit))
+        if isinstance(failure, SendError) and failure.in_doubt:
+            record_commit(self._destination, in_commit, is_confirmed=False)
+        return failure
+
+    def _rejection_failure(
+        self, rejection: SendRejectedError, unsent: Sequence[PlainContent], receipts: Sequence[Receipt]
+    ) -> SendError:
+        """Return the error of a send that has ended at a rejected message. As over AMQP, that error has no cause."""
+        unsent_ids = [content.message_id or "" for content in unsent]
+        failure = SendError(f"{self._name}: {rejection}", [receipt.message_id for receipt in receipts], unsent=unsent_ids)
         if self._producer.is_temporary:
             note_temporary(failure)
-        raise failure from None
+        return failure
 
     @property
     def _is_late(self) -> bool:
