@@ -131,34 +131,45 @@ class SentRun:
 
 def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, exchange: bool = False) -> JmsClientError:
     """Return the error for a failed batch. A SendError lists the confirmed, in-doubt and unsent messages."""
-    ids = batch.ids
-    confirmed = [ids[index] for index in batch.indices(confirmed=True)]
-    in_doubt = [ids[index] for index in batch.indices(confirmed=False)]
-    confirmed_or_in_doubt = {*confirmed, *in_doubt}
-    unsent = [message_id for message_id in ids if message_id not in confirmed_or_in_doubt]
     refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
-    cause = None if refused is None else permanent_rejection(name, refused.condition)
-    if batch.error is not None:
-        if not confirmed_or_in_doubt and refused is None:
-            return batch.error
-        text = f"{name}: {batch.error}"
-    elif exchange and refused is not None and refused.code == RELEASED:
+    in_doubt = batch.indices(confirmed=False)
+    may_have_arrived = bool(in_doubt or batch.indices(confirmed=True))
+
+    if batch.error is not None:  # the link was lost
+        is_untouched = not may_have_arrived and refused is None
+        return batch.error if is_untouched else _listing_error(batch, f"{name}: {batch.error}", batch.error)
+
+    if refused is not None and exchange and refused.code == RELEASED:
         text = f"{name}: the exchange routed the message to no queue; bind a queue, or check the routing key"
-        cause = NotAQueueError(text)
-    elif refused is not None:
+        return _listing_error(batch, text, NotAQueueError(text))
+
+    if refused is not None:
         text = f"{name}: the broker {_describe_outcome(refused)}"
         is_queue_full = refused.condition is not None and refused.condition.name == "amqp:resource-limit-exceeded"
-        if is_queue_full and not confirmed_or_in_doubt:
+        if is_queue_full and not may_have_arrived:
             return ResourceAllocationError(text)
-    elif batch.blocked or (batch.cancelled and not in_doubt):
-        text = f"{name}: {_describe_stall(batch, unsent=len(unsent), in_doubt=len(in_doubt))}"
-        if not batch.written:
-            return ResourceAllocationError(text)
-    else:
-        text = f"{name}: no confirmation within {confirm_timeout} s"
-    error = SendError(text, confirmed=confirmed, in_doubt=in_doubt, unsent=unsent)
-    error.__cause__ = batch.error or cause
+        return _listing_error(batch, text, permanent_rejection(name, refused.condition))
+
+    if batch.blocked or (batch.cancelled and not in_doubt):  # the broker took too few messages in time
+        text = f"{name}: {_describe_stall(batch, unsent=len(_unsent_ids(batch)), in_doubt=len(in_doubt))}"
+        return _listing_error(batch, text) if batch.written else ResourceAllocationError(text)
+
+    return _listing_error(batch, f"{name}: no confirmation within {confirm_timeout} s")
+
+
+def _listing_error(batch: SendBatch, text: str, cause: JmsClientError | None = None) -> SendError:
+    error = SendError(text, _ids(batch, confirmed=True), _ids(batch, confirmed=False), _unsent_ids(batch))
+    error.__cause__ = cause
     return error
+
+
+def _ids(batch: SendBatch, *, confirmed: bool) -> list[str]:
+    return [batch.ids[index] for index in batch.indices(confirmed=confirmed)]
+
+
+def _unsent_ids(batch: SendBatch) -> list[str]:
+    confirmed_or_in_doubt = {*_ids(batch, confirmed=True), *_ids(batch, confirmed=False)}
+    return [message_id for message_id in batch.ids if message_id not in confirmed_or_in_doubt]
 
 
 def _describe_stall(batch: SendBatch, *, unsent: int, in_doubt: int) -> str:
