@@ -9,9 +9,8 @@ from typing import Any, Final
 import jpype
 
 from jmsclient.destination import Destination
-from jmsclient.transport.artemis_queues import LinkRole, SubscriptionAsQueueError, check_by_probing
+from jmsclient.transport.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
 
-_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")
 
 
@@ -23,7 +22,7 @@ def is_artemis(session: Any) -> bool | None:
         queue.delete()
     except jpype.JException as exception:
         return True if _ARTEMIS_CODE.search(_reason(exception)) else None
-    return _UUID.fullmatch(name) is not None
+    return TEMPORARY_NAME.fullmatch(name) is not None
 
 
 def check_through_qpid(session: Any, destination: Destination, *, check_addresses: bool) -> None:

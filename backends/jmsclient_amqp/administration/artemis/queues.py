@@ -15,6 +15,7 @@ from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
 from jmsclient.transport.administration import MessageHolder, MessageInfo, oldest_first
+from jmsclient.transport.artemis_queues import TEMPORARY_NAME
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 from jmsclient_amqp.administration.artemis.vocabulary import content_of
 from jmsclient_amqp.administration.browser import Browser, info_of
@@ -22,8 +23,6 @@ from jmsclient_amqp.connection.container_id import parse_host_and_pid
 
 OWNER_PREFIX: Final = "consumer-"
 """The prefix that turns Artemis's consumer number into an owner name."""
-_TEMPORARY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""The name format of temporary destinations. The address listing has no flag for them, so they are recognized by name."""
 _CONSUMER_NAME: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
 """Extracts the session id and the consumer id from a consumer's name."""
 
@@ -79,7 +78,7 @@ class ArtemisQueues:
             if "MULTICAST" in entry["routingTypes"]
             and entry["internal"] == "false"
             and not entry["name"].startswith(("activemq.", "$"))
-            and not _TEMPORARY_NAME.fullmatch(entry["name"])
+            and not TEMPORARY_NAME.fullmatch(entry["name"])
         ]
         return sorted([*queues, *topics], key=lambda destination: destination.address)
 
