@@ -7,6 +7,7 @@ from pathlib import Path
 from jmsclient import connect
 from jmsclient.history import open_history
 from tests.acceptance.scenes.addresses import ARTEMIS, ARTEMIS_OVER_AMQP
+from tests.acceptance.scenes.consuming import QPID_JMS_ON_ARTEMIS
 from tests.acceptance.scenes.sending import NO_SCHEDULER
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
@@ -112,6 +113,7 @@ EXCEPTIONS = {
     # Qpid JMS has no public call that returns those bytes.
     "needs a client that exposes an ObjectMessage's bytes": ("qpid_jms",),
     "except an ObjectMessage, whose bytes the client hides": ("qpid_jms",),
+    QPID_JMS_ON_ARTEMIS: ("qpid_jms",),  # that client sends the JMS names, which Artemis does not translate for a topic
 }
 """The providers on which a scene may be not applicable, or may end in a fallback, by reason."""
 

@@ -1,9 +1,27 @@
 """Duplicate detection, selectors and batches."""
 
+import time
+from contextlib import ExitStack
+
 from jmsclient import Delivery
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import expect, numbers, wait_for_runs
-from tests.support.waiting import TIMEOUT
+from tests.acceptance.stage import SEVERAL_POLLS, NotApplicable, expect, needing_right, numbers, wait_for_runs
+from tests.support.waiting import TIMEOUT, wait_until
+
+QPID_JMS_ON_ARTEMIS = "through Qpid JMS, Artemis matches only JMSCorrelationID and JMSType in a topic's selector"
+# For each header: a condition, the headers of a message that meets it, and a condition that this message does not meet.
+_HEADER_CASES = {
+    "JMSDeliveryMode": ("= 'NON_PERSISTENT'", {"persistent": False}, "= 'PERSISTENT'"),
+    "JMSPriority": ("BETWEEN 7 AND 9", {"priority": 8}, "< 7"),
+    "JMSMessageID": ("LIKE 'ID:%'", {}, "NOT LIKE 'ID:%'"),
+    "JMSTimestamp": ("> 1000", {}, "< 1000"),
+    "JMSCorrelationID": ("= 'c1'", {"correlation_id": "c1"}, "= 'c2'"),
+    "JMSType": ("IN ('alarm', 'page')", {"type": "alarm"}, "= 'order'"),
+}
+_HEADER_SELECTOR = " OR ".join(
+    f"(subject = '{header}' AND {header} {met}) OR (subject = 'not {header}' AND {header} {unmet})"
+    for header, (met, _, unmet) in _HEADER_CASES.items()
+)
 
 
 @scene
@@ -34,6 +52,58 @@ def selector_leaves_other_messages_on_the_queue(stage):
         wait_for_runs(runs, 2)
     expect("runs", runs, ["b", "d"])
     expect("other messages", sorted(stage.texts(stage.source, 2)), ["a", "c"])
+
+
+def send_header_cases(stage, destination):
+    """For each header, send a message that `_HEADER_SELECTOR` rejects. Then send one that it selects."""
+    for prefix in ("not ", ""):
+        for header, (_, headers, _) in _HEADER_CASES.items():
+            stage.send(prefix + header, to=destination, properties={"subject": prefix + header}, **headers)
+
+
+def expect_headers(runs, headers):
+    wait_until(lambda: set(headers) <= set(runs), TIMEOUT, message=lambda: f"Not selected by {sorted(set(headers) - set(runs))}.")
+    time.sleep(SEVERAL_POLLS)
+    expect("selected messages", sorted(runs), sorted(headers))
+
+
+@scene
+def selector_matches_each_header_on_a_queue(stage):
+    stage.require("selectors")
+    runs = []
+
+    def page(subject: str):
+        runs.append(subject)
+
+    send_header_cases(stage, stage.source)
+    with stage.worker(page, selector=_HEADER_SELECTOR):
+        expect_headers(runs, _HEADER_CASES)
+    stage.wait_for_returns()
+    expect("other messages", sorted(stage.texts(stage.source, 6)), sorted(f"not {header}" for header in _HEADER_CASES))
+
+
+@scene
+def selector_matches_each_header_on_a_topic(stage):
+    stage.require("selectors", "topics")
+    if (topic := stage.target.topic) is None:
+        raise NotApplicable("TOPIC")
+    runs = []
+
+    def page(subject: str):
+        runs.append(subject)
+
+    with ExitStack() as stack:
+        with needing_right("create a subscription"):
+            stack.enter_context(stage.worker(page, topic, selector=_HEADER_SELECTOR))
+        with needing_right("send to the topic"):
+            send_header_cases(stage, topic)
+        if stage.connection.metadata.provider_name == "QpidJMS":  # it does not tell which broker it talks to
+            wait_for_runs(runs, 2)
+            time.sleep(SEVERAL_POLLS)
+            if sorted(runs) == ["JMSCorrelationID", "JMSType"]:
+                return QPID_JMS_ON_ARTEMIS
+        expect_headers(runs, _HEADER_CASES)
+    return None
 
 
 @scene
