@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient import ConnectionLostError, Queue
+from jmsclient import ConnectionLostError, InvalidDestinationError, Queue, ResourceAllocationError
 from jmsclient.history import Complete
 from jmsclient.history.outbox import OutboxQueue
 from jmsclient.jms.sending.apart import APART_INTERVAL
@@ -157,6 +157,51 @@ def test_shared_connection_is_used_if_no_other_opens(shop, backend):
     backend.limit = TOO_LARGE * 2
     shop.run(1)
     assert (backend.attempts, backend.names("orders")) == ([("shared", "X")] * 3, ["X"])
+
+
+def test_suspects_of_an_outage_share_one_connection_and_then_need_none(shop, backend):
+    shop.add("L1 L2 a L3")
+    backend.limit = 0
+    shop.run(2)
+    backend.limit = TOO_LARGE
+    shop.run(1)
+    assert backend.attempts[2:] == [("own", "L1"), ("own", "L2"), ("shared", "a"), ("own", "L3")]
+    shop.run(2)
+    assert len(backend.own_connections) == 1
+
+
+def test_lost_sender_on_a_live_connection_is_not_blamed_on_the_size(shop, backend, events, monkeypatch):
+    def detach():
+        raise ConnectionLostError("the queue's node is down")
+
+    shop.add("X")
+    shop.run(2)
+    backend.before_own_send = detach
+    monkeypatch.setattr("jmsclient.jms.sending.apart.LOSS_REPORT_TIMEOUT", 0)
+    shop.run(1)
+    assert shop.relay.send_standstill.cause.endswith("the queue's node is down")
+    assert not named(events)
+
+
+def test_full_queue_is_no_loss(shop, backend):
+    shop.add("L")
+    backend.refuse_sends(ResourceAllocationError("full"))
+    shop.run(4)
+    assert backend.attempts == [("shared", "L")] * 4
+
+
+@pytest.mark.parametrize(
+    ("error", "attempts", "refused"), [(ConnectionLostError("cut"), [("shared", "X")], 0), (InvalidDestinationError("gone"), [], 1)]
+)
+def test_only_an_outage_at_the_attach_leads_to_the_shared_connection(shop, backend, error, attempts, refused):
+    shop.add("X")
+    shop.run(2)
+    backend.before_own_attach = lambda: backend.refuse_attach(error)
+    with shop.relay._resources.sessions.borrow(None, Queue("orders"), None) as session:
+        session.senders.sender(Queue("orders"))  # the shared connection needs no attach
+    shop.run(1)
+    assert backend.attempts[2:] == attempts
+    assert shop.store.backlog(QUEUE.trigger)[0].refused == refused
 
 
 def test_other_destinations_wait_for_one_attempt_and_suspects_take_turns(shop, backend):

@@ -21,7 +21,7 @@ class LimitedBackend(ScriptedBackend):
         super().__init__(replace(DEFAULT_CAPABILITIES, reject="requeue"))
         self.limit = 100_000
         self.is_written = True
-        self.before_own_connect = self.before_own_send = lambda: None
+        self.before_own_connect = self.before_own_send = self.before_own_attach = lambda: None
         self.attempts = []
         """The kind of connection and the names of each send."""
         self.losses = []
@@ -44,6 +44,7 @@ class LimitedBackend(ScriptedBackend):
         transport = super().connect(endpoint, listener, deadline=deadline)
         if endpoint.client_id is None:
             self.own_connections.append(transport)
+            self.before_own_attach()
         return transport
 
     def _send(self, send, sender, messages, **limits):

@@ -1,9 +1,14 @@
 """The error of a send or commit that lost its connection mentions the size of a large message, and the frame limit."""
 
+from contextlib import ExitStack
+
 import pytest
 
 from jmsclient import AcknowledgeMode, ConnectionLostError, JmsClientError, SendError, TransactionRolledBackError, connect
+from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.frame_limit import ORDINARY_SIZE
+from jmsclient.transport.reconnect.transport import open_transport
+from jmsclient.transport.registry import parse_failover_urls
 from tests.support.frame_limit import LARGE, LimitedBackend
 from tests.support.waiting import wait_until
 
@@ -53,3 +58,15 @@ def test_transaction_remembers_its_large_message_until_it_ends(backend, step):
                 fail()
             assert (HINT in str(raised.value)) == (size == LARGE)
             session.rollback()
+
+
+def test_own_connection_goes_to_the_current_broker(backend):
+    with ScriptedBackend() as first:
+        first.refuse_connect(ConnectionLostError("down"))
+        urls = parse_failover_urls(f"failover:({first.url},{backend.url})", client_id="shop")
+        with ExitStack() as stack:
+            shared = open_transport(urls, None, deadline=None, timeout=None)
+            stack.callback(shared.close, None)
+            own = shared.open_apart(None, None)
+            stack.callback(own.close, None)
+            assert backend.own_connections == [own]

@@ -30,14 +30,16 @@ class _LossReport:
     """The listener of a connection that does not reconnect."""
 
     def __init__(self, clock: Clock) -> None:
+        self.is_reported = False
         self.wakeup = clock.wakeup()
 
     def lost(self, error: Exception) -> None:
+        self.is_reported = True
         self.wakeup.wake()
 
 
 class OwnConnection:
-    """A connection for one attempt to send. The constructor connects, and raises the errors of `Backend.connect`."""
+    """A connection for sending apart. The constructor connects, and raises the errors of `Backend.connect`."""
 
     def __init__(self, shared: ConnectionPool, clock: Clock, deadline: float | None) -> None:
         self._clock = clock
@@ -58,9 +60,12 @@ class OwnConnection:
 
     def has_ended(self) -> bool:
         """Wait briefly for the backend to report a lost connection. Its error is the same if it has lost only a sender."""
-        return self._loss.wakeup.wait(LOSS_REPORT_TIMEOUT)
+        if not self._loss.is_reported:
+            self._loss.wakeup.wait(LOSS_REPORT_TIMEOUT)
+        return self._loss.is_reported
 
     def close(self, timeout: float) -> None:
+        self._loss.wakeup.wake()  # no loss is reported after a close
         with suppress(JmsClientError):
             self._transport.close(self._clock.deadline(timeout))
 

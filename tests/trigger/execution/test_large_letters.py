@@ -1,14 +1,17 @@
 """A large dead letter that keeps ending the connection is sent apart, and is then parked or held."""
 
+import threading
+
 import pytest
 
-from jmsclient import ConnectionLostError, Message, Worker, WorkerOptions
+from jmsclient import ConnectionLostError, Message, ResourceAllocationError, Worker, WorkerOptions
 from jmsclient.history import open_history
 from jmsclient.jms.sending.apart import APART_INTERVAL
+from jmsclient.message import MessageKind, PlainContent
 from jmsclient.trigger.policies import disposal
 from jmsclient.trigger.state.effects import Wait
 from tests.support.frame_limit import TOO_LARGE, LimitedBackend
-from tests.support.waiting import run_while_ticking, wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-45")
 
@@ -26,11 +29,15 @@ def tick_until(clock):
 
 
 @pytest.fixture
-def start(backend, clock, with_manual_clock):
+def start(backend, tick_until, with_manual_clock):
     """Start a worker whose handler fails for all but "good", and return the names that it has handled."""
     workers, runs, options = [], [], WorkerOptions(client_id="shop")
 
-    def start(history, *, size=TOO_LARGE, persistent=True):
+    def wait_until_stopped(worker):
+        (stopping := threading.Thread(target=worker.stop)).start()
+        tick_until(lambda: not stopping.is_alive())
+
+    def start(history, *, size=TOO_LARGE, **headers):
         workers.append(worker := with_manual_clock(Worker(backend.shared_url, name="shop", history=history, options=options)))
 
         @worker.trigger("Q", name="book", error_destination="failed")
@@ -39,12 +46,13 @@ def start(backend, clock, with_manual_clock):
             if message.text != "good":
                 raise ValueError("not an order")
 
-        backend.deliver("Q", "X".ljust(size), persistent=persistent)
+        backend.deliver("Q", PlainContent(kind=MessageKind.TEXT, body="X".ljust(size), **{"persistent": True, **headers}))
         worker.start()
         return runs
 
+    start.stop = lambda: wait_until_stopped(workers[0])
     yield start
-    run_while_ticking(clock, workers[0].stop)
+    start.stop()
 
 
 @pytest.mark.parametrize("is_written", [True, False])
@@ -80,15 +88,25 @@ def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, mo
     assert max(delays[3:]) == APART_INTERVAL
 
 
-def test_held_letter_that_the_broker_may_have_lost_is_not_given_up(start, backend, tick_until, clock):
-    start(None, persistent=False)
-    tick_until(lambda: backend.losses.count("own") > 3)
+@pytest.mark.parametrize("case", ["non-persistent", "expiring", "non-durable source", "taken", "full queue"])
+def test_held_letter_that_the_broker_may_have_lost_is_not_given_up(start, backend, tick_until, clock, monkeypatch, case):
+    if case == "non-durable source":
+        monkeypatch.setattr(disposal, "TemporaryQueue", disposal.Queue)
+    elif case == "taken":
+        monkeypatch.setattr(disposal.WorkItem, "has_left_broker", True)
+    elif case == "full queue":
+        backend.refuse_sends(ResourceAllocationError("full"))
+        backend.limit = 2 * TOO_LARGE
+    start(None, persistent=case != "non-persistent", expiration=clock.wall() + 3600 if case == "expiring" else None)
+    tick_until(lambda: len(backend.attempts) > 5)
+    assert (case == "full queue") == (not backend.own_connections)
     backend.refuse_connect(ConnectionLostError("restarting"))
     backend.lose_link()
     backend._state.queues.drop("queue:///Q")
     end = clock.monotonic() + 10
     tick_until(lambda: clock.monotonic() > end)
     backend.refuse_connect(None)
+    backend.refuse_sends(None)
     backend.limit = 2 * TOO_LARGE
     tick_until(lambda: backend.names("failed"))
 
@@ -115,6 +133,17 @@ def test_lost_sender_on_a_live_connection_does_not_count(start, backend, tick_un
     backend.limit, backend.before_own_send = 2 * TOO_LARGE, lambda: None
     tick_until(lambda: backend.names("failed"))
     assert backend.losses == ["shared", "shared"]
+
+
+def test_stop_ends_an_attempt(start, backend, tick_until, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.execution.large_letters.SEND_TIMEOUT", 10_000)
+    start(None)
+    backend.hold_confirmations()
+    tick_until(lambda: "own" in backend.losses)
+    backend.limit = 2 * TOO_LARGE
+    tick_until(lambda: backend.names("failed"))
+    start.stop()
+    wait_until(lambda: not any(connection.unconfirmed for connection in backend.own_connections))
 
 
 def test_small_letter_is_never_sent_apart(start, backend, tick_until, tmp_path):
