@@ -3,15 +3,17 @@
 import pytest
 
 from jmsclient import Queue, Topic
-from jmsclient.errors import InvalidDestinationError, MessageTooLargeError, SendError
+from jmsclient.errors import ConnectionLostError, InvalidDestinationError, MessageTooLargeError, SendError
 from jmsclient.jms.sending.send_errors import SendFailure, classify
+from jmsclient.message import MessageKind, PlainContent
 from jmsclient_amqp.connection.errors import link_refused
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.links.node_probe import NodeProbe
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 from jmsclient_amqp.primitives import described, encode_list, symbol, text, uint
-from tests.support.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE
+from tests.support.amqp.peer import ATTACH, CLOSE, DISPOSITION, TRANSFER, TRUE
 from tests.support.amqp.transport import QUEUE
+from tests.support.waiting import wait_until
 
 LONG = "n" * 70_000
 
@@ -66,3 +68,16 @@ def test_probe_of_a_name_beyond_the_frame_size_reports_a_refusal(peer, connect):
     probe = NodeProbe(client.session._context, client.session, "send", LONG)
     assert "frame-size-too-small" in probe.refusal(client.deadline())
     assert peer.last.frames_of(ATTACH) == []
+
+
+@pytest.mark.parametrize(("size", "error"), [(100, InvalidDestinationError), (40_000, ConnectionLostError)])
+def test_attach_is_not_blamed_for_a_connection_that_a_large_send_may_have_ended(peer, connect, size, error):
+    client = connect(peer.url)
+    sender = client.session.open_sender(QUEUE, client.deadline())
+    peer.on[TRANSFER] = lambda *_: None
+    sender.begin([PlainContent(kind=MessageKind.TEXT, body="x" * size)])
+    wait_until(lambda: peer.last.frames_of(TRANSFER))
+    reason = described(0x1D, encode_list([symbol("amqp:decode-error"), text("Could not process AMQP commands")]))
+    peer.on[ATTACH] = lambda conversation, _: conversation.send(0, CLOSE, reason)
+    with pytest.raises(error):
+        client.session.open_sender(Queue("good"), client.deadline())

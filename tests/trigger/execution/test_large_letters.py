@@ -10,6 +10,7 @@ from jmsclient.jms.sending.apart import APART_INTERVAL
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.trigger.policies import disposal
 from jmsclient.trigger.state.effects import Wait
+from jmsclient.trigger.state.oversized_letters import LargeLetter
 from tests.support.frame_limit import TOO_LARGE, LimitedBackend
 from tests.support.waiting import wait_until
 
@@ -133,6 +134,19 @@ def test_lost_sender_on_a_live_connection_does_not_count(start, backend, tick_un
     backend.limit, backend.before_own_send = 2 * TOO_LARGE, lambda: None
     tick_until(lambda: backend.names("failed"))
     assert backend.losses == ["shared", "shared"]
+
+
+def test_deliveries_share_their_counts_although_their_ids_differ():
+    def letter(message_id, filler):
+        content = PlainContent(kind=MessageKind.TEXT, body="order", message_id=message_id, properties={"filler": filler})
+        return LargeLetter(content, content.size)
+
+    for message_id in ("ID:1", "ID:2"):
+        letter(message_id, "x" * 70_000).record_shared_loss()
+    assert not letter("ID:1", "x" * 40_000).goes_apart
+    assert letter("ID:3", "x" * 70_000).goes_apart
+    letter("ID:3", "x" * 70_000).forget()
+    assert not letter("ID:3", "x" * 70_000).goes_apart
 
 
 def test_stop_ends_an_attempt(start, backend, tick_until, monkeypatch):
