@@ -110,7 +110,7 @@ def test_untranslated_subscription_keeps_its_backlog_and_warns_at_each_start(ala
     with alarms.worker(**settings), alarms.worker(**settings):
         alarms.expect(*["by property"] * 10)
     assert alarms.filters() == [SELECTOR]
-    assert [TRANSLATED in text and "new subscription name" in text for text in warnings(events)] == [True, True]
+    assert [TRANSLATED in text and "keep its name with name=" in text for text in warnings(events)] == [True, True]
 
 
 @pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])

@@ -76,7 +76,8 @@ def _warn(spec: ReceiverSpec, translation: str) -> None:
         remedy = f"Use a new queue, and write the selector as {translation!r}"
     elif _is_triggers_own(spec):
         remedy = (
-            "Give the trigger a new subscription name, and unsubscribe the old one once it is empty. "
+            f"Deploy the trigger with a new subscription, and keep its name with name=, by default {spec.destination.address!r}. "
+            "Let a worker with the old subscription finish its backlog, and then unsubscribe that. "
             f"If you prepare the new subscription's queue on the broker, give it the filter {translation!r}"
         )
     else:
