@@ -102,15 +102,19 @@ def test_two_workers_create_and_resume_one_translated_subscription(alarms, event
     assert (alarms.filters(), warnings(events)) == ([TRANSLATED], [])
 
 
-@pytest.mark.parametrize("settings", [{}, LANES, {"adopt": "shared"}], ids=["one lane", "several lanes", "adopted"])
-def test_untranslated_subscription_keeps_its_backlog_and_warns_at_each_start(alarms, events, settings):
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [({}, "keep its name with name="), (LANES, "keep its name with name="), ({"adopt": "shared"}, "Write the selector as")],
+    ids=["one lane", "several lanes", "adopted"],
+)
+def test_untranslated_subscription_keeps_its_backlog_and_warns_at_each_start(alarms, events, settings, remedy):
     alarms.prepare(SELECTOR)  # as 0.14.0 created it
     for _ in range(10):
         alarms.publish()
     with alarms.worker(**settings), alarms.worker(**settings):
         alarms.expect(*["by property"] * 10)
     assert alarms.filters() == [SELECTOR]
-    assert [TRANSLATED in text and "keep its name with name=" in text for text in warnings(events)] == [True, True]
+    assert [TRANSLATED in text and remedy in text for text in warnings(events)] == [True, True]
 
 
 @pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])
