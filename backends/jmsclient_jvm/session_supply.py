@@ -60,6 +60,7 @@ class SessionSource(Protocol):
     def create_session(self, mode: int) -> Any: ...
     def create_answered_session(self, mode: int) -> Any: ...
     def translate(self, error: Exception, default: type[JmsClientError] = ...) -> JmsClientError: ...
+    def is_lost_connection(self, error: Any) -> bool: ...
     def check(self) -> None: ...
 
 
@@ -190,6 +191,8 @@ class SessionSupply:
         """
         if isinstance(self._context.translate(error), ResourceAllocationError):
             return True
+        if self._context.is_lost_connection(error):
+            return False
         with self._lock:
             if self._reserve is None:
                 return time.monotonic() < self._retry_at and not _TIMEOUT.search(describe(error))
@@ -216,8 +219,9 @@ class SessionSupply:
         return (has_extras and keeps_reserve) or any(close() for close in self.senders.copy()) or has_extras
 
     def _translate_refusal(self, error: Any) -> JmsClientError:
-        """Take an unknown error for a limit, unless the broker has not answered at all."""
-        return self._context.translate(error, ConnectionLostError if _TIMEOUT.search(describe(error)) else ResourceAllocationError)
+        """Take an unknown error for a limit, unless the connection is lost or the broker has not answered at all."""
+        is_lost = _TIMEOUT.search(describe(error)) or self._context.is_lost_connection(error)
+        return self._context.translate(error, ConnectionLostError if is_lost else ResourceAllocationError)
 
     def _concerns_only_new_session(self, error: Any) -> bool:
         """Return whether the open sessions work despite a network error. On IBM MQ, a new session may need its own socket."""

@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from jmsclient.errors import InvalidDestinationError, JmsClientError
+from jmsclient_jvm.errors import describe
 from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize, Profile
 
 _PREFETCH_PROPERTY = "imqConsumerFlowLimitPrefetch"
@@ -36,6 +37,9 @@ class OpenMqProfile(Profile):
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return InvalidDestinationError(f"{text}; check the name, or create it on the broker") if _DELETED.search(text) else None
+
+    def is_lost_connection(self, exception: Any) -> bool:
+        return "[C4062]" in describe(exception)  # the connection is closed
 
     def prefetches(self, factory: Any) -> bool:
         return str(factory.getProperty(_PREFETCH_PROPERTY)) != "false"

@@ -4,8 +4,10 @@ import gc
 import os
 import select
 import socket
+import threading
 import uuid
 import weakref
+from itertools import islice
 
 import jpype
 import pytest
@@ -364,3 +366,52 @@ def test_timeout_is_not_reported_as_a_session_limit(url, name, caplog, monkeypat
         connection.send(name, "tea")
         wait_until(lambda: done)
     assert ("reconnecting" in caplog.text, "refused a further session" in caplog.text) == (True, False)
+
+
+@pytest.fixture
+def late_listener(monkeypatch):
+    """Hold back the report of a lost connection, as a busy machine does. The client closes its sessions only after that report."""
+    called, released, on_exception = threading.Event(), threading.Event(), JvmContext._on_exception
+
+    def report_late(context, error):
+        called.set()
+        released.wait(TIMEOUT)
+        on_exception(context, error)
+
+    monkeypatch.setattr(JvmContext, "_on_exception", report_late)
+    yield called, released
+    released.set()
+
+
+@pytest.mark.parametrize("opens_first", [False, True])
+def test_send_after_unreported_loss_does_not_fail_the_message(url, name, late_listener, opens_first):
+    (called, released), both_run, runs = late_listener, threading.Barrier(2), []
+    with Proxy(url) as proxy, connect(url) as connection:
+        worker = Worker(proxy.url, history="memory:")
+
+        @worker.trigger(name, concurrency=2, transacted=True)
+        def book(order: str, delivery: Delivery):
+            runs.append(order)
+            is_first_run = runs.count(order) == 1
+            producer = delivery.session.create_producer(f"{name}.out")
+            if opens_first:
+                producer.send("opened")
+            if is_first_run:
+                both_run.wait(TIMEOUT)
+                proxy.cut()
+                assert called.wait(TIMEOUT)
+            try:
+                producer.send(order)
+            finally:
+                if is_first_run:
+                    both_run.wait(TIMEOUT)
+                    released.set()
+
+        with worker:
+            for order in ("tea", "milk"):
+                connection.send(name, order)
+            connection.start()
+            outputs = connection.create_session().create_consumer(f"{name}.out")
+            expected = ["milk", "opened", "opened", "tea"] if opens_first else ["milk", "tea"]
+            texts = [message.text for message in islice(iter(lambda: outputs.receive(TIMEOUT), None), len(expected))]
+    assert sorted(texts) == expected
