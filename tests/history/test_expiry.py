@@ -11,6 +11,7 @@ from jmsclient.history import Claim, Complete, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock
 from tests.support.servers.redis import RedisServer, retry_until
+from tests.support.waiting import wait_until
 
 TRIGGER = "orders"
 
@@ -23,17 +24,34 @@ def process_ids(history: MemoryHistory, first: int, number: int, *, lease: float
         history.exchange([Complete(trigger=TRIGGER, id=id_, token="a", history_ttl=history_ttl) for id_ in ids])
 
 
+class SweepCountingHistory(MemoryHistory):
+    sweeps = 0
+
+    def purge_expired(self) -> int:
+        removed = super().purge_expired()
+        self.sweeps += 1
+        return removed
+
+
+def await_next_sweep(history: SweepCountingHistory, clock: ManualClock) -> None:
+    """Advance by the sweeper's interval, but only while it waits: it pauses for much longer after a sweep that took a second."""
+    wait_until(lambda: clock.waiters == 1)
+    before = history.sweeps
+    clock.advance(1.0)
+    wait_until(lambda: history.sweeps > before)
+
+
 def test_memory_history_size_is_bounded_by_history_ttl() -> None:
     clock = ManualClock()
-    with MemoryHistory(clock=clock) as history:
+    with SweepCountingHistory(clock=clock) as history:
         for second in range(10):
             process_ids(history, second * 1000, 1000, lease=1.0, history_ttl=2.0)
             assert len(history._records) <= 3000
-            clock.advance(1.0)  # triggers the sweeper, which runs every second
-            retry_until(lambda: len(history._records) <= 2000)
+            await_next_sweep(history, clock)
+            assert len(history._records) <= 2000
         for _ in range(3):
-            clock.advance(1.0)
-        retry_until(lambda: not history._records)
+            await_next_sweep(history, clock)
+        assert not history._records
         assert history.claim(TRIGGER, "0").claimed
 
 
