@@ -106,6 +106,7 @@ def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], ledger: Mes
 def test_every_message_is_accepted_exactly_once(connect: Connect) -> None:
     seed = random.randrange(1 << 30)
     observer = connect()  # keeps the store open
+    observer.admin.create_queue("q", redelivery_limit=-1)  # random retries can exceed any limit
     ledger, done = MessageLedger(), threading.Event()
     threads = [
         threading.Thread(target=send_some, args=(connect(), ledger, number, random.Random(f"{seed}s{number}")))
