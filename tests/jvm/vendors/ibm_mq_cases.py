@@ -192,3 +192,9 @@ def test_reason_codes_are_named_and_classified(reason):
     assert f"MQRC_{REASONS[reason].name}" in str(error)
     assert getattr(jpype.JClass("com.ibm.mq.constants.CMQC"), f"MQRC_{REASONS[reason].name}") == reason
     assert not (isinstance(error, ConfigurationError) and "retry" in str(error))
+
+
+@pytest.mark.parametrize("reason", [2009, 2161, 2162, 2202, 2203, 2223, 2279])
+def test_stopped_queue_manager_or_channel_is_a_lost_connection(reason):
+    exception = jpype.JClass("com.ibm.mq.MQException")(2, reason, "test")
+    assert isinstance(IbmMqProfile().error(exception, "failed"), ConnectionLostError)
