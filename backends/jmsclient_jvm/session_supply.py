@@ -6,6 +6,8 @@ session to send with.
 
 At the limit, unused sessions are closed to make room. A request for an extra session closes only unused extra sessions. A request
 for a required session can also close the unused session of a sender.
+
+Many clients throw a plain JMSException both at a limit and on a lost connection. `SessionSupply._cause_of` tells them apart.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Protocol
 
@@ -47,6 +50,15 @@ Shrink = Callable[[], object]
 
 It does not block. `SessionSupply` also uses it as the key under which it counts that receiver's extra sessions.
 """
+
+
+class _Cause(Enum):
+    """The reason why a session did not open."""
+
+    LIMIT = auto()
+    LOSS = auto()
+    UNKNOWN = auto()
+    """Either of the two. The connection saves sessions as at a limit, but nothing shows that it works."""
 
 
 class SessionSource(Protocol):
@@ -82,6 +94,7 @@ class SessionSupply:
         self._contended_until = 0.0
         self.has_met_limit = False
         """Whether the broker has refused a session of this connection."""
+        self._has_opened_since_refusal = False
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
         """One callback per sender. Each starts closing the sender's session if it is unused, and returns whether it was unused."""
@@ -105,7 +118,7 @@ class SessionSupply:
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
         deadline = time.monotonic() + WAIT_TIMEOUT
         is_freeing_capacity = True
-        create = partial(self._context.create_answered_session if is_answered else self._context.create_session, mode)
+        create = partial(self._create, mode, is_answered=is_answered)
         try:
             while True:
                 keeps_reserve = time.monotonic() < reserved_until
@@ -114,18 +127,35 @@ class SessionSupply:
                     if session is not None:
                         return session
                 except jpype.JException as error:
-                    if not self.is_limit(error):
+                    if (cause := self._cause_of(error)) is _Cause.LOSS:
                         raise
                     self.has_met_limit = True
                     # Another session may have closed since the broker's refusal, so retry once even if `_free_capacity` finds
                     # nothing to close.
                     was_freeing_capacity, is_freeing_capacity = is_freeing_capacity, self._free_capacity(keeps_reserve)
                     if not (was_freeing_capacity or is_freeing_capacity) or time.monotonic() > deadline:
-                        raise self._translate_refusal(error) from None
+                        if cause is _Cause.UNKNOWN:
+                            raise
+                        raise self._context.translate(error, ResourceAllocationError) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()
         finally:
             self._waiting.pop(threading.get_ident(), None)
+
+    def proves_connection(self) -> bool:
+        """Return whether a session opens, or is refused by a limit."""
+        try:
+            self._create(self._context.receive_mode).close()
+        except jpype.JException as error:
+            return self._cause_of(error) is _Cause.LIMIT
+        return True
+
+    def _create(self, mode: int, *, is_answered: bool = False) -> Any:
+        follows_refusal = self.has_met_limit  # a request from before the refusal may also be from before a loss
+        session = self._context.create_answered_session(mode) if is_answered else self._context.create_session(mode)
+        if follows_refusal:
+            self._has_opened_since_refusal = True
+        return session
 
     def _create_beside_reserve(self, create: Callable[[], Any]) -> Any:
         """Create a session without closing the reserve session. Return None while a sender is waiting for a session."""
@@ -142,7 +172,7 @@ class SessionSupply:
 
         `is_needed` is False if every handler can be kept busy without the session. Its refusal then has no consequences.
         """
-        create = self._context.create_answered_session if is_answered else self._context.create_session
+        create = partial(self._create, is_answered=is_answered)
         if (session := self._open_extra(create, holder, is_needed)) is None and is_needed:
             self._contended_until = time.monotonic() + 2 * SHARE_INTERVAL
             self._request_shrink()
@@ -184,22 +214,29 @@ class SessionSupply:
                 with suppress(jpype.JException):
                     self._fill_reserve()
 
-    def is_limit(self, error: Any) -> bool:
-        """Return whether a session was refused by a limit, and not because the connection is lost.
+    def _cause_of(self, error: Any) -> _Cause:
+        """Judge an exception of `createSession`. Unless it names a limit, only an answer from the broker shows that it is one.
 
-        Many clients throw a plain JMSException for both, so a call on the reserve session tests the connection.
+        Such an answer also outweighs an error that names a loss, because a new session of IBM MQ may need its own socket.
         """
-        if isinstance(self._context.translate(error), ResourceAllocationError):
-            return True
-        if self._context.is_lost_connection(error):
-            return False
+        named = self._context.translate(error, JmsClientError)
+        if isinstance(named, ResourceAllocationError):
+            return _Cause.LIMIT
+        if self._context.is_lost_connection(error) or _TIMEOUT.search(describe(error)):
+            return _Cause.LOSS
         with self._lock:
-            if self._reserve is None:
-                return time.monotonic() < self._retry_at and not _TIMEOUT.search(describe(error))
-            try:
-                (self._reserve.commit if self._context.has_transactions else self._reserve.recover)()
-            except jpype.JException:
-                return False
+            if self._reserve is not None:
+                return _Cause.LIMIT if self._reserve_answers() else _Cause.LOSS
+            is_recently_refused = time.monotonic() < self._retry_at
+            if is_recently_refused and self._has_opened_since_refusal:
+                return _Cause.LIMIT
+        return _Cause.LOSS if isinstance(named, ConnectionLostError) else _Cause.UNKNOWN
+
+    def _reserve_answers(self) -> bool:
+        try:
+            (self._reserve.commit if self._context.has_transactions else self._reserve.recover)()
+        except jpype.JException:
+            return False
         return True
 
     def _free_capacity(self, keeps_reserve: bool) -> bool:
@@ -218,19 +255,10 @@ class SessionSupply:
         # The handlers that hold the extra sessions may all be waiting for this sender.
         return (has_extras and keeps_reserve) or any(close() for close in self.senders.copy()) or has_extras
 
-    def _translate_refusal(self, error: Any) -> JmsClientError:
-        """Take an unknown error for a limit, unless the connection is lost or the broker has not answered at all."""
-        is_lost = _TIMEOUT.search(describe(error)) or self._context.is_lost_connection(error)
-        return self._context.translate(error, ConnectionLostError if is_lost else ResourceAllocationError)
-
-    def _concerns_only_new_session(self, error: Any) -> bool:
-        """Return whether the open sessions work despite a network error. On IBM MQ, a new session may need its own socket."""
-        return self._reserve is not None and not _TIMEOUT.search(describe(error)) and self.is_limit(error)
-
     def _on_refusal(self, error: Any, is_needed: bool) -> None:
-        reason = self._translate_refusal(error)
-        if isinstance(reason, ConnectionLostError) and not self._concerns_only_new_session(error):
-            raise reason from None
+        reason = self._context.translate(error)
+        if self._cause_of(error) is _Cause.LOSS:
+            raise ConnectionLostError(str(reason)) from None
         self.has_met_limit = True
         self._retry_at, self._has_capacity = time.monotonic() + RETRY_INTERVAL, False
         if is_needed and not self._has_warned and self._context.failure is None:
@@ -243,7 +271,7 @@ class SessionSupply:
 
     def _fill_reserve(self) -> None:
         if self._reserve is None:
-            self._reserve = self._context.create_session(self._context.receive_mode)
+            self._reserve = self._create(self._context.receive_mode)
 
     def _close_reserve(self) -> None:
         reserve, self._reserve = self._reserve, None

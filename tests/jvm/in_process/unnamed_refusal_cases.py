@@ -1,0 +1,123 @@
+"""`createSession` fails on JVM_URL with a plain JMSException, which can mean a limit or a lost connection."""
+
+import os
+from contextlib import contextmanager
+
+import jpype
+import pytest
+
+from jmsclient import ConnectionLostError, ResourceAllocationError, connect
+from jmsclient_jvm import session_supply
+from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
+from jmsclient_jvm.profiles.activemq import OpenWireProfile
+
+URL = os.environ["JVM_URL"]
+
+
+def refusal(context, text="no session"):
+    return jpype.JClass(context.api.Message.class_.getPackageName() + ".JMSException")(text)
+
+
+@pytest.fixture
+def context(monkeypatch):
+    contexts, java_connect = [], JvmContext.connect
+    monkeypatch.setattr(JvmContext, "connect", lambda context: (contexts.append(context), java_connect(context)))
+    with connect(URL):
+        yield contexts[0]
+
+
+@contextmanager
+def refusing(context, while_=lambda: True):
+    create_session = context.create_session
+
+    def refuse(mode):
+        if while_():
+            raise refusal(context)
+        return create_session(mode)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(context, "create_session", refuse)
+        yield
+
+
+def test_refusal_alone_does_not_show_that_the_connection_works(context):
+    with refusing(context):
+        assert context.sessions.open_extra(print) is None
+        assert not context.is_alive()
+        with pytest.raises(jpype.JException):
+            context.sessions.open(AUTO)
+
+
+def test_session_that_opens_after_a_refusal_proves_the_limit_while_it_is_met(context, monkeypatch):
+    with refusing(context):
+        assert context.sessions.open_extra(print) is None
+    context.sessions.open(AUTO)
+    with refusing(context):
+        assert context.is_alive()
+        with pytest.raises(ResourceAllocationError):
+            context.sessions.open(AUTO)
+        monkeypatch.setattr(context.sessions, "_retry_at", 0.0)
+        assert not context.is_alive()
+
+
+def test_session_that_was_requested_before_the_refusal_proves_nothing(context, monkeypatch):
+    create_session = context.create_session
+
+    def answer_late(mode):
+        session = create_session(mode)
+        with refusing(context):
+            assert context.sessions.open_extra(print) is None
+        return session
+
+    with monkeypatch.context() as patch:
+        patch.setattr(context, "create_session", answer_late)
+        context.sessions.open(AUTO)
+    with refusing(context):
+        assert not context.is_alive()
+
+
+def test_unproven_limit_still_makes_room_for_a_required_session(context):
+    unused_senders = ["sender"]
+    context.sessions.senders.add(lambda: bool(unused_senders and unused_senders.pop()))
+    with refusing(context, while_=lambda: unused_senders):
+        assert context.sessions.open(AUTO) is not None
+
+
+def test_refusal_is_a_loss_if_the_reserve_session_fails(context, caplog):
+    assert context.sessions.open_extra(print) is not None
+    context.sessions._reserve.close()
+    with refusing(context), pytest.raises(ConnectionLostError):
+        context.sessions.open_extra(print)
+    assert "refused a further session" not in caplog.text
+
+
+def test_timeout_is_a_loss(context, monkeypatch):
+    def time_out(_):
+        raise refusal(context, "Request timed out")
+
+    monkeypatch.setattr(context, "create_session", time_out)
+    monkeypatch.setattr(session_supply, "WAIT_INTERVAL", None)  # no attempt is repeated
+    with pytest.raises(jpype.JException):
+        context.sessions.open(AUTO)
+
+
+@pytest.mark.parametrize(
+    ("refusals", "named", "has_transactions"),
+    [(1, None, True), (2, None, False), (2, ConnectionLostError, None), (2, ResourceAllocationError, None)],
+)
+def test_only_a_repeated_unnamed_refusal_means_no_transactions(monkeypatch, refusals, named, has_transactions):
+    create_session, remaining = JvmContext.create_session, iter(range(refusals, 0, -1))
+
+    def refuse_transactions(context, mode):
+        if mode == TRANSACTED and next(remaining, 0):
+            raise refusal(context)
+        return create_session(context, mode)
+
+    monkeypatch.setattr(JvmContext, "create_session", refuse_transactions)
+    monkeypatch.setattr(OpenWireProfile, "error", lambda _, exception, text: named and named(text))
+    if named:
+        with pytest.raises(ConnectionLostError):
+            connect(URL)
+    else:
+        with connect(URL) as connection:
+            assert connection.capabilities.transactions is has_transactions
