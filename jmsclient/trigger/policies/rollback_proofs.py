@@ -27,6 +27,7 @@ from jmsclient.trigger.state.effects import (
     Redeliver,
     Step,
 )
+from jmsclient.trigger.state.history_client import DEAD_OWNER_DELAY
 from jmsclient.trigger.state.work_item import WorkItem
 
 PROOF_DELAY = 0.25
@@ -43,12 +44,17 @@ class RollbackProofs:
         self._claim_again = claim_again
 
     def record_unconfirmed_commit(self, item: WorkItem) -> Step:
-        """Write the message's identity to its entry, if the backend can identify the message."""
+        """Write the message's identity to its entry, if the backend can identify the message.
+
+        Otherwise no proof can end the lease. The run is over, so shorten the lease as for a dead owner's run.
+        """
+        lease = self._declaration.lease
         # If the message is unsettled, the error came from the handler and concerns another transaction.
         if item.is_taken and (provenance := item.arrival.receiver.provenance(item.arrival)):
             identity, _ = provenance
-            reason = unconfirmed_commit(identity)
-            yield from self._disposal.release(item, State.PROCESSING, lease=self._declaration.lease, reason=reason)
+            yield from self._disposal.release(item, State.PROCESSING, lease=lease, reason=unconfirmed_commit(identity))
+        else:
+            yield from self._disposal.release(item, State.PROCESSING, lease=min(lease, DEAD_OWNER_DELAY))
 
     def prove(self, item: WorkItem, entry: Entry) -> OptionalSteps:
         """Treat an unconfirmed commit as rolled back if its very message has come back. Otherwise return None."""

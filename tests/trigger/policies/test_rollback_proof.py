@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from jmsclient import Delivery, Status, Worker
+from jmsclient import Delivery, Status, TriggerOptions, Worker
 from jmsclient.errors import TransactionInDoubtError
 from jmsclient.history import open_history
 from jmsclient.testing import TestBroker
@@ -19,14 +19,14 @@ pytestmark = pytest.mark.rule("TR-37")
 def run(monkeypatch, tmp_path):
     """Lose the first commit. `returns` is the provenance of each later delivery. Return the runs and the parked reasons."""
 
-    def run(*returns, lease=600, **settings):
+    def run(*returns, first=("first", 0.0), lease=600, **settings):
         def lose_commit(self):
             monkeypatch.setattr(HandlerTransaction, "_commit", commit)
             self.transport_session.rollback(redelivery_delay=0, deadline=None)
             raise TransactionInDoubtError("no answer")
 
         def provenance(self, arrival):
-            return [("first", 0.0), *returns][deliveries.setdefault(arrival, len(deliveries))]
+            return [first, *returns][deliveries.setdefault(arrival, len(deliveries))]
 
         def book(delivery: Delivery):
             runs.append((len(deliveries), delivery.rerun_after_rollback))
@@ -61,6 +61,11 @@ def test_old_or_lost_copy_is_fetched_again_before_it_runs(run, age):
 )
 def test_message_without_proof_is_parked(run, provenance):
     assert run(*[provenance] * 20, lease=0.5) == ([], ["abandoned"])
+
+
+def test_unidentified_message_is_parked_without_waiting_for_the_lease(run, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.policies.rollback_proofs.DEAD_OWNER_DELAY", 0.1)
+    assert run(*[None] * 20, first=None, options=TriggerOptions(in_progress_delay=0.1)) == ([], ["abandoned"])
 
 
 @pytest.mark.slow
