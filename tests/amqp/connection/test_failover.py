@@ -1,5 +1,7 @@
 """The brokers that a reconnect tries, and refusals that only mean that a node is down."""
 
+import socket
+
 import pytest
 
 import jmsclient
@@ -23,6 +25,20 @@ def test_failed_broker_is_tried_last(peer):
         disconnect(peer)
         retry_until(lambda: other.conversations)
         assert len(peer.conversations) == 1
+
+
+@pytest.mark.parametrize("first", ["refuses", pytest.param("hangs", marks=pytest.mark.slow)])
+def test_list_without_reconnecting_tries_each_broker_once(peer, first):
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        if first == "hangs":
+            down.listen()
+        url = f"failover:(amqp://127.0.0.1:{down.getsockname()[1]},{peer.url})?reconnect=no"
+        with jmsclient.connect(url, request_timeout=2 if first == "hangs" else 30) as connection:
+            connection.exception_listener = (losses := []).append
+            disconnect(peer)
+            retry_until(lambda: losses)
+    assert len(peer.conversations) == 1
 
 
 def test_broker_that_hangs_during_reconnect_is_skipped(peer, monkeypatch):
