@@ -1,17 +1,20 @@
 """Triggers on durable subscriptions, on the embedded broker."""
 
 import logging
+from dataclasses import replace
 
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
 from jmsclient.destination import Queue
+from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.history import open_history
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.supervisor.plan import distribute_triggers
 from jmsclient.testing.scripted import ScriptedBackend
 from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.registry import find_backend
 from jmsclient.trigger.subscription import log_subscriptions
 from tests.support.waiting import wait_until
 
@@ -201,6 +204,27 @@ def test_two_triggers_cannot_have_the_same_subscription(jms):
 def test_broker_without_durable_subscriptions_is_refused():
     with ScriptedBackend() as backend, pytest.raises(UnsupportedFeatureError, match="this broker has no durable subscriptions"):
         service([], worker=Worker(backend.url), subscription="billing").start()
+
+
+@pytest.mark.parametrize("error", [ConnectionLostError, RequestTimeoutError])
+@pytest.mark.parametrize("transacted", [False, True])
+def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkeypatch, caplog, error, transacted):
+    def connect_unshared(backend, endpoint, listener, *, deadline):
+        if endpoint.client_id is not None and failures:
+            raise failures.pop()
+        transport = connect_embedded(backend, endpoint, listener, deadline=deadline)
+        transport.capabilities = replace(transport.capabilities, shared_subscriptions=False)
+        return transport
+
+    url, handled, failures = f"embedded:?store={tmp_path / 'store.db'}", [], [error("cut")]
+    connect_embedded = (backend_class := type(find_backend("embedded"))).connect
+    monkeypatch.setattr(backend_class, "connect", connect_unshared)
+    caplog.set_level(logging.INFO, "jmsclient")
+    with connect(url) as connection, service(handled, worker=Worker(url), subscription="billing", transacted=transacted):
+        wait_until(connection.administration.subscriptions)
+        connection.send(ORDERS, "1")
+        wait_until(lambda: handled == ["1"])
+    assert (failures, "reconnected" in caplog.text, "taken over" in caplog.text) == ([], True, False)
 
 
 def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tmp_path, monkeypatch):
