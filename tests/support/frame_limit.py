@@ -21,6 +21,7 @@ class LimitedBackend(ScriptedBackend):
         super().__init__(replace(DEFAULT_CAPABILITIES, reject="requeue"))
         self.limit = 100_000
         self.is_written = True
+        self.default_queue = None
         self.before_own_connect = self.before_own_send = self.before_own_attach = lambda: None
         self.attempts = []
         """The kind of connection and the names of each send."""
@@ -42,6 +43,7 @@ class LimitedBackend(ScriptedBackend):
         if endpoint.client_id is None:
             self.before_own_connect()
         transport = super().connect(endpoint, listener, deadline=deadline)
+        transport.error_destination = self.default_queue
         if endpoint.client_id is None:
             self.own_connections.append(transport)
             self.before_own_attach()

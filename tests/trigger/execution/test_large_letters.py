@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from jmsclient import ConnectionLostError, Message, ResourceAllocationError, Worker, WorkerOptions
+from jmsclient import ConnectionLostError, Message, Queue, ResourceAllocationError, Worker, WorkerOptions
 from jmsclient.history import open_history
 from jmsclient.jms.sending.apart import APART_INTERVAL
 from jmsclient.message import MessageKind, PlainContent
@@ -79,6 +79,18 @@ def test_held_letter_delays_no_other_and_arrives_once_after_the_limit_is_raised(
     end = clock.monotonic() + 2 * APART_INTERVAL
     tick_until(lambda: clock.monotonic() > end)
     assert backend.names("failed") == ["X"]
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_letter_does_not_go_to_the_default_queue_when_the_network_heals(start, backend, tick_until, tmp_path, is_durable):
+    def heal_after_four_losses():
+        if len(backend.losses) == 4:
+            backend.limit = 2 * TOO_LARGE
+
+    backend.before_own_send, backend.default_queue = heal_after_four_losses, Queue("DLQ")
+    runs = start(f"sqlite:{tmp_path / 'history.db'}" if is_durable else None)
+    tick_until(lambda: runs and not backend.waiting("Q") and not backend.unsettled("Q"))
+    assert (backend.names("DLQ"), backend.names("failed")) == ([], [] if is_durable else ["X"])
 
 
 def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, monkeypatch):
