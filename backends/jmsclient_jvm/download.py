@@ -1,4 +1,4 @@
-"""Downloads a client's jars for `jmsclient jars`. A file enters the folder only after its SHA-256 sum has been verified."""
+"""Downloads a client's jars for `jmsclient jars`. They enter the folder only after all their SHA-256 sums have been verified."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from urllib.parse import unquote, urlsplit
 from urllib.request import Request, urlopen
 
 from jmsclient.errors import ConfigurationError, JmsClientError, describe_error, printable
-from jmsclient_jvm.clients import CLIENTS, Jar, find_client
-from jmsclient_jvm.requirements import INSTALL_JAVA, has_class
+from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient, find_client
+from jmsclient_jvm.requirements import INSTALL_JAVA, download_command, jar_members
 
 _POM = """<project>
 <modelVersion>4.0.0</modelVersion><groupId>jmsclient</groupId><artifactId>jars</artifactId><version>1</version>
@@ -29,6 +29,7 @@ _POM = """<project>
 </project>"""
 _POM_ITEM = """<artifactItem>
 <groupId>{0.group}</groupId><artifactId>{0.artifact}</artifactId><version>{0.version}</version>
+<classifier>{0.classifier}</classifier>
 </artifactItem>"""
 _COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:copy"
 _SOCKET_TIMEOUT = 60.0
@@ -48,16 +49,38 @@ def download_client(name: str, folder: Path, repository: str | None, report: Cal
         raise ConfigurationError(f"unknown client {name!r}; use one of {', '.join(known.names[0] for known in CLIENTS)}")
     if client.installation:
         raise ConfigurationError(f"this client cannot be downloaded; copy {client.installation} to {folder}")
-    report(f"{client.jars[0].file_name} is under {client.licence}; its dependencies have their own licences")
     try:
+        if client.earlier_bundle and _is_present(client.earlier_bundle, folder):
+            report(_upgrade_advice(client, folder / client.earlier_bundle.file_name))
+            return
+        report(f"{client.jars[0].file_name} is under {client.licence}; its dependencies have their own licences")
         if missing := [jar for jar in client.jars if not _is_present(jar, folder)]:
             _complete(folder, missing, repository, report)
     except OSError as error:
         raise JmsClientError(f"cannot put jars into {folder}: {describe_error(error)}") from error
-    present = [jar for jar in client.jars if (folder / jar.file_name).exists()]
-    for other in sorted({*folder.glob("*.jar")} - {folder / jar.file_name for jar in present}):
-        if rival := next((jar for jar in present if jar.classes and has_class([other], jar.classes[0])), None):
-            report(f"warning: {other} has classes of {rival.file_name}, and Java may mix them; keep only one of the two")
+    _warn_of_rivals(client, folder, report)
+
+
+def _upgrade_advice(client: JavaClient, bundle: Path) -> str:
+    return (
+        f"warning: {bundle} is an older client. It still works, so the folder is unchanged. "
+        f"To upgrade to {client.jars[0].version}, run `{download_command(client, 'NEW_FOLDER')}` and use that folder, "
+        "or delete the old jar and run this command again"
+    )
+
+
+def _warn_of_rivals(client: JavaClient, folder: Path, report: Callable[[str], None]) -> None:
+    """Warn of each jar that has classes of the client's jars. The pinned jars of all clients work together."""
+    pinned = {jar.file_name for known in (client, *CLIENTS) for jar in known.jars}
+    classes = {jar.file_name: _classes(folder / jar.file_name) for jar in client.jars}
+    for other in sorted(file for file in folder.glob("*.jar") if file.name not in pinned):
+        other_classes = _classes(other)
+        if rival := next((name for name, own in classes.items() if own & other_classes), None):
+            report(f"warning: {other} has classes of {rival}, and Java may mix them; keep only one of the two")
+
+
+def _classes(jar: Path) -> set[str]:
+    return {name for name in jar_members(jar) if name.endswith(".class") and not name.endswith("module-info.class")}
 
 
 def _complete(folder: Path, missing: list[Jar], repository: str | None, report: Callable[[str], None]) -> None:
@@ -67,7 +90,9 @@ def _complete(folder: Path, missing: list[Jar], repository: str | None, report: 
         folder.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(prefix=".download-", dir=folder.absolute()) as staging:
             for jar in download(missing, Path(staging), report):
-                _add(jar, Path(staging, jar.file_name), folder)
+                _verify_download(jar, Path(staging, jar.file_name))
+            for jar in reversed(missing):  # the client's own jar comes last, because it shows that the folder has the client
+                Path(staging, jar.file_name).replace(folder / jar.file_name)
     except (OSError, JmsClientError) as error:
         if isinstance(error, _WrongSumError) or not all(_has_earlier_version(jar, folder) for jar in missing):
             raise
@@ -85,9 +110,8 @@ def _has_earlier_version(jar: Jar, folder: Path) -> bool:
     return any((folder / replace(jar, version=version).file_name).exists() for version in jar.earlier_versions)
 
 
-def _add(jar: Jar, file: Path, folder: Path) -> None:
+def _verify_download(jar: Jar, file: Path) -> None:
     _verify(jar, file, f"the downloaded {jar.file_name}", "it was discarded. Check the repository, and Maven's local copy")
-    file.replace(folder / jar.file_name)
 
 
 def _verify(jar: Jar, file: Path, subject: str, advice: str) -> None:

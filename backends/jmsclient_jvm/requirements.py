@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import zipfile
 from collections.abc import Iterable, Iterator
@@ -19,6 +20,10 @@ from jmsclient_jvm.settings import classpath_text, expand_classpath, split_class
 
 NO_CLASSPATH = "the URL has no classpath; add classpath= with the provider's client jars or their folder"
 INSTALL_JAVA = "`apt install default-jre-headless maven` or `conda install -c conda-forge openjdk=21 maven`"
+_MAX_LISTED_JARS = 8
+_NEWER_CLASS_FILE = re.compile(r"UnsupportedClassVersionError.*?class file version (\d+)")
+_CLASS_FILE_OFFSET = 44
+"""A class file's version minus this number is the version of Java that it needs."""
 
 
 @contextmanager
@@ -38,6 +43,12 @@ def listing_missing_requirements(endpoint: Endpoint) -> Iterator[None]:
             raise ConfigurationError(f"the Java client cannot start. {' '.join(numbered)}") from error
         if client := find_client(endpoint.scheme):
             raise ConfigurationError(f"{error}. For a complete set of jars, {_remedy(client, 'NEW_FOLDER')}") from error
+        raise
+    except ConfigurationError as error:
+        if newer := _NEWER_CLASS_FILE.search(str(error)):
+            raise ConfigurationError(
+                f"the Java client needs Java {int(newer[1]) - _CLASS_FILE_OFFSET} or later: {error}"
+            ) from error
         raise
 
 
@@ -62,13 +73,19 @@ def find_jvm_library() -> str:
 def has_class(paths: Iterable[str | Path], name: str) -> bool:
     """Return whether one of these jars or folders has the Java class `name`. A damaged jar has none."""
     member = f"{name.replace('.', '/')}.class"
-    for path in paths:
-        if Path(path, member).is_file():
-            return True
-        with suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(path) as jar:
-            if member in jar.namelist():
-                return True
-    return False
+    return any(Path(path, member).is_file() or member in jar_members(path) for path in paths)
+
+
+def jar_members(path: str | Path) -> list[str]:
+    """Return the names of the files in a jar. A missing or damaged jar has none."""
+    with suppress(OSError, zipfile.BadZipFile), zipfile.ZipFile(path) as jar:
+        return jar.namelist()
+    return []
+
+
+def download_command(client: JavaClient, folder: str) -> str:
+    """Return the command line that downloads the client's jars into `folder`."""
+    return command_line(f"jars {client.names[0]} {quote_argument(os.path.expanduser(folder), 'FOLDER')}")
 
 
 def _extra_problems() -> Iterator[str]:
@@ -95,7 +112,7 @@ def _classpath_problems(endpoint: Endpoint) -> Iterator[str]:
             unmatched.append(entry)
     folder = _jar_folder(entries[0]) if entries else "lib"
     if client and (missing := _missing_jars(client, paths)):
-        problem = f"the classpath lacks {', '.join(missing)}; {_remedy(client, folder)}"
+        problem = f"the classpath lacks {_list_jars(missing)}; {_remedy(client, folder)}"
         yield problem if entries and not entries[0].endswith(".jar") else f"{problem}, and put classpath={folder} in the URL"
         unmatched = [entry for entry in unmatched if entry != entries[0]]
     elif not entries:
@@ -111,6 +128,10 @@ def _missing_jars(client: JavaClient, paths: list[str]) -> list[str]:
     return [jar.file_name for jar in missing]
 
 
+def _list_jars(names: list[str]) -> str:
+    return ", ".join(names) if len(names) <= _MAX_LISTED_JARS else f"{names[0]} and {len(names) - 1} more jars"
+
+
 def _jar_folder(entry: str) -> str:
     return (os.path.dirname(entry) or "lib") if entry.endswith((".jar", "*")) else entry
 
@@ -118,5 +139,4 @@ def _jar_folder(entry: str) -> str:
 def _remedy(client: JavaClient, folder: str) -> str:
     if client.installation:
         return f"copy {client.installation} to {folder}"
-    command = command_line(f"jars {client.names[0]} {quote_argument(os.path.expanduser(folder), 'FOLDER')}")
-    return f"run `{command}`"
+    return f"run `{download_command(client, folder)}`"

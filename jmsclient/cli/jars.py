@@ -22,6 +22,7 @@ def jars(client: str, folder: Path, *, repository: str | None) -> None:
 
     CLIENT is ibmmq, artemis or openwire. For weblogic, universal-messaging and ems, the command names the files to copy from the
     installation. Downloads go through mvn, with its mirrors and credentials. Jars that FOLDER already has are only verified.
+    A folder with Artemis's single jar 2.40 stays unchanged.
     """
     folder = Path(os.path.expanduser(folder))  # as `classpath` does; not every shell expands `~`
     find_backend("jvm").download_client(client, folder, repository=repository, on_progress=lambda text: echo(text, err=True))

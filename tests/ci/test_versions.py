@@ -10,6 +10,7 @@ from tests.support.docs import ROOT
 
 DOCUMENTED = {
     "Artemis": versions.ARTEMIS_RANGE,
+    "Artemis's client": versions.ARTEMIS_CLIENT_RANGE,
     "ActiveMQ Classic": versions.CLASSIC_RANGE,
     "Qpid Broker-J": [versions.BROKER_J],
     "RabbitMQ": [versions.RABBITMQ_NEWEST],
@@ -22,7 +23,7 @@ DOCUMENTED = {
 }
 IN_EXAMPLES = {
     "activemq-client": versions.OPENWIRE_CLIENT,
-    "artemis-jakarta-client": versions.ARTEMIS_CLIENT,
+    "artemis-jakarta-client": versions.ARTEMIS_CLIENT_NEWEST,
     "jackson-datatype-jsr310": versions.JACKSON,
     "postgresql": versions.POSTGRESQL_JDBC,
     "qpid-jms-client": versions.QPID_JMS,

@@ -9,22 +9,35 @@ import sys
 import threading
 import zipfile
 from base64 import b64encode
+from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from unittest.mock import Mock
+from urllib.parse import quote
 
 import pytest
 
 from jmsclient.cli.main import main
 from jmsclient.transport.registry import parse_url
-from jmsclient_jvm import clients
+from jmsclient_jvm import clients, download
 from jmsclient_jvm.clients import CLIENTS, Jar, JavaClient
 from jmsclient_jvm.settings import expand_classpath
+from tests.jvm.deployment import Deployment
 from tests.support import versions
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import ArtemisCore, fetch
 from tests.support.brokers.launching import conda_prefix
 
 PINNED = {client.names[0]: client for client in CLIENTS if not client.installation}
 FILES = ["api-1.0.jar", "client-1.0.jar"]
+ROUND_TRIP = """
+import sys, jmsclient
+with jmsclient.connect(sys.argv[1]) as connection:
+    connection.send("orders", "tea")
+    print(connection.create_session().create_consumer("orders").receive_body(str, 30))
+"""
 
 
 class Repository(SimpleHTTPRequestHandler):
@@ -43,7 +56,9 @@ def published(tmp_path, monkeypatch):
         file = tmp_path / f"repository/com/example/{name}/1.0/{name}-1.0.jar"
         file.parent.mkdir(parents=True)
         with zipfile.ZipFile(file, "w") as archive:
-            archive.writestr(f"{name}/Main.class", "")
+            for member in (f"{name}/Main.class", f"{name}/Helper.class", "META-INF/versions/9/module-info.class"):
+                archive.writestr(member, "")
+            archive.writestr("META-INF/MANIFEST.MF", "")
         digest = hashlib.sha256(file.read_bytes()).hexdigest()
         pin = {"version": "1.0", "sha256": digest, "earlier_versions": ("0.9",)}
         jars.append(Jar(group="com.example", artifact=name, classes=(f"{name}.Main",), **pin))
@@ -91,14 +106,59 @@ def test_second_run_downloads_nothing(jars, server, lib):
     assert (names(lib), len(server.requests)) == (FILES, 2)
 
 
-def test_download_with_wrong_sum_is_discarded_and_the_next_run_continues(jars, server, published, lib):
+def test_one_wrong_sum_discards_the_whole_download(jars, server, published, lib):
     content = published[1].read_bytes()
     published[1].write_bytes(content[:-1])
     assert "api-1.0.jar has the SHA-256 sum" in jars("--repository", server.url, code=1)
-    assert names(lib) == ["client-1.0.jar"]
+    assert names(lib) == []
     published[1].write_bytes(content)
-    assert "(1 of 1)" in jars("--repository", server.url)
+    assert "(2 of 2)" in jars("--repository", server.url)
     assert names(lib) == FILES
+
+
+@pytest.mark.parametrize(("step", "left"), [("urlopen", []), ("replace", ["api-1.0.jar"])])
+def test_interrupted_run_leaves_no_client_and_the_next_run_completes_it(jars, server, lib, monkeypatch, step, left):
+    owner = download if step == "urlopen" else Path
+    calls = iter([getattr(owner, step), Mock(side_effect=KeyboardInterrupt)])
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, step, lambda *arguments, **options: next(calls)(*arguments, **options))
+        with pytest.raises(KeyboardInterrupt):
+            download.download_client("example", lib, server.url, print)
+    assert names(lib) == left
+    jars("--repository", server.url)
+    assert names(lib) == FILES
+
+
+def test_folder_with_the_earlier_bundle_stays_unchanged_until_it_is_deleted(jars, server, lib, monkeypatch):
+    bundle = Jar(artifact="client-all", version="0.8", sha256=hashlib.sha256(b"bundle").hexdigest())
+    monkeypatch.setattr(clients, "CLIENTS", (replace(clients.find_client("example"), earlier_bundle=bundle),))
+    lib.mkdir()
+    (lib / bundle.file_name).write_bytes(b"bundle")
+    for options in ((), ("--repository", server.url)):
+        assert re.search("To upgrade to 1.0, run `.*jars example NEW_FOLDER` .* or delete the old jar", jars(*options))
+    (lib / bundle.file_name).write_bytes(b"damaged")
+    assert re.search("SHA-256 sum .* delete it", jars("--repository", server.url, code=1))
+    assert (names(lib), server.requests) == ([bundle.file_name], [])
+    (lib / bundle.file_name).unlink()
+    jars("--repository", server.url)
+    assert names(lib) == FILES
+
+
+@pytest.mark.parametrize(
+    ("name", "member", "is_reported"),
+    [
+        ("other.jar", "api/Helper.class", True),
+        ("other.jar", "META-INF/versions/9/module-info.class", False),
+        ("other.jar", "META-INF/MANIFEST.MF", False),
+        (PINNED["ibmmq"].jars[1].file_name, "api/Main.class", False),
+    ],
+)
+def test_jar_of_another_client_is_reported_if_it_is_untested_and_shares_a_class(jars, server, lib, name, member, is_reported):
+    lib.mkdir()
+    with zipfile.ZipFile(lib / name, "w") as archive:
+        archive.writestr(member, "")
+    assert (f"{name} has classes of" in jars("--repository", server.url)) == is_reported
+    assert names(lib) == sorted([*FILES, name])
 
 
 def test_present_file_with_wrong_sum_is_reported_and_kept(jars, published, lib):
@@ -202,8 +262,24 @@ def test_every_downloadable_jar_is_pinned():
 
 
 def test_tests_use_the_pinned_clients():
-    tested = {"ibmmq": versions.IBM_MQ_NEWEST, "artemis": versions.ARTEMIS_CLIENT, "openwire": versions.OPENWIRE_CLIENT}
+    tested = {"ibmmq": versions.IBM_MQ_NEWEST, "artemis": versions.ARTEMIS_CLIENT_NEWEST, "openwire": versions.OPENWIRE_CLIENT}
     assert {name: client.jars[0].version for name, client in PINNED.items()} == tested
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_pinned_artemis_client_is_complete_and_connects_with_tls_on_any_platform(tmp_path, tmp_path_factory, lib):
+    resolved = fetch(f"org.apache.artemis:artemis-jakarta-client:{versions.ARTEMIS_CLIENT_NEWEST}")
+    assert main(["jars", "artemis", str(lib)]) == 0
+    pinned, needed = ({re.sub(r"^slf4j-api-.*", "slf4j", jar.name) for jar in folder.glob("*.jar")} for folder in (lib, resolved))
+    assert pinned == needed  # SLF4J has the version that is pinned for Classic's client
+    with contextmanager(started)(ArtemisCore, tmp_path_factory) as broker:
+        server = broker.url.partition("?")[0].removesuffix(str(broker.port)) + str(broker.tls_port)
+        url = f"{server}?tls=yes&ca_file={broker.certificates / 'ca.pem'}&classpath={quote(str(lib))}"
+        for options in ("", "-Dio.netty.transport.noNative=true"):
+            with Deployment(url, tmp_path, JMSCLIENT_JVM_OPTIONS=options) as shop:
+                assert shop.python("-c", ROUND_TRIP, url).splitlines()[-1] == "tea"
 
 
 def digests(jar):

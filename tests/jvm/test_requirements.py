@@ -54,6 +54,7 @@ def test_one_error_lists_the_extra_the_runtime_and_each_jar(command, tmp_path):
     [
         (f"{IBM_MQ}&classpath=own", ("com/ibm/mq/MQException", "javax/jms/ConnectionFactory"), "lacks json-20260814.jar; run"),
         ("artemis://host", (), "`jmsclient jars artemis lib`, and put classpath=lib in the URL"),
+        ("artemis://host?classpath=own", (), "lacks artemis-jakarta-client-2.57.0.jar and 25 more jars; run"),
         ("openwire://host?classpath=own/*.jar", (), "slf4j-api-2.0.16.jar; run `jmsclient jars openwire own`"),
         ("t3://host?classpath=own", (), "lacks wlthint3client.jar; copy wlthint3client.jar from"),
         ("nsp://host?classpath=own", ("com/pcbsys/nirvana/client/nSession",), "lacks nJMS.jar; copy"),
@@ -70,6 +71,15 @@ def test_one_error_lists_the_extra_the_runtime_and_each_jar(command, tmp_path):
 )
 def test_error_names_only_the_missing_jars(url, classes, expected, monkeypatch):
     assert expected in error_for(url, monkeypatch, *classes)
+
+
+def test_error_for_an_old_runtime_names_the_java_version():
+    text = (
+        "java.lang.UnsupportedClassVersionError: Factory has been compiled by a more recent version of the Java Runtime "
+        "(class file version 61.0), this version of the Java Runtime only recognizes class file versions up to 55.0"
+    )
+    with pytest.raises(ConfigurationError, match="needs Java 17 or later"), listing_missing_requirements(parse_url("artemis://a")):
+        raise ConfigurationError(text)
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ class Range(NamedTuple):
 
 
 ARTEMIS_RANGE = Range("2.40.0", "2.57.0")
+ARTEMIS_CLIENT_RANGE = Range("2.40.0", "2.57.0")
 CLASSIC_RANGE = Range("6.1.7", "6.3.3")
 IBM_MQ_RANGE = Range("9.4.2.0", "10.0.1.0")
 
@@ -41,8 +42,9 @@ MYSQL = "9.6"
 POSTGRESQL = "18"
 REDIS = "8"
 
-# Java clients. ARTEMIS_CLIENT, OPENWIRE_CLIENT and IBM_MQ_NEWEST are those that `jmsclient jars` fetches.
-ARTEMIS_CLIENT = "2.40.0"
+# Java clients. ARTEMIS_CLIENT_NEWEST, OPENWIRE_CLIENT and IBM_MQ_NEWEST are those that `jmsclient jars` fetches.
+ARTEMIS_CLIENT = ARTEMIS_CLIENT_RANGE.selected
+ARTEMIS_CLIENT_NEWEST = ARTEMIS_CLIENT_RANGE.newest
 ARTEMIS_JAVAX_CLIENT = "2.19.1"
 FSCONTEXT = "4.6-b01"
 IBM_MQ = IBM_MQ_RANGE.selected

@@ -17,8 +17,8 @@ from tests.support.brokers.launching import Broker, NotAvailable, _cache_lock, c
 
 _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
 SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{versions.ARTEMIS_CLIENT}"
-ARTEMIS_SELECTOR = f"org.apache.activemq:artemis-selector:{versions.ARTEMIS_CLIENT}"
+ARTEMIS_CLIENT = f"{versions.ARTEMIS_GROUP}:artemis-jakarta-client:{versions.ARTEMIS_CLIENT}"
+ARTEMIS_SELECTOR = f"{versions.ARTEMIS_GROUP}:artemis-selector:{versions.ARTEMIS_CLIENT}"
 IBM_MQ_CLIENT = f"com.ibm.mq:com.ibm.mq.allclient:{versions.IBM_MQ}"
 OPENWIRE_CLIENT = f"org.apache.activemq:activemq-client:{versions.OPENWIRE_CLIENT}"
 OPENWIRE_JAVAX_CLIENT = f"org.apache.activemq:activemq-client:{versions.OPENWIRE_JAVAX_CLIENT}"

@@ -5,7 +5,7 @@
  <version>1</version>
  <dependencies>
   <dependency><groupId>org.apache.qpid</groupId><artifactId>qpid-jms-client</artifactId><version>${QPID_JMS}</version></dependency>
-  <dependency><groupId>org.apache.activemq</groupId><artifactId>artemis-jakarta-client</artifactId><version>${ARTEMIS_CLIENT}</version></dependency>
+  <dependency><groupId>${ARTEMIS_GROUP}</groupId><artifactId>artemis-jakarta-client</artifactId><version>${ARTEMIS_CLIENT}</version></dependency>
   <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>${OPENWIRE_CLIENT}</version></dependency>
   <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-nop</artifactId><version>${SLF4J}</version></dependency>
  </dependencies>
