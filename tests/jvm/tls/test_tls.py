@@ -74,7 +74,18 @@ def test_server_that_hangs_up_may_need_tls(text, suggests_tls):
     from jmsclient_jvm.profiles import profile_for_scheme  # needs JPype
 
     error = profile_for_scheme("openwire").connect_error(None, ConnectionLostError(text), parse_url("openwire://127.0.0.1:1"))
-    assert ("add tls=yes" in str(error)) == suggests_tls
+    assert ("add tls=yes" in str(error)) == ("is a proxy" in str(error)) == suggests_tls
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("query", "advice"), [("", "add tls=yes"), ("?tls=yes", "remove tls=yes")])
+def test_advice_after_a_timeout_names_a_proxy_beside_tls(query, advice):
+    from jmsclient_jvm.profiles import profile_for_scheme  # needs JPype
+
+    profile = profile_for_scheme("artemis")
+    profile.parameters(parse_url(f"artemis://127.0.0.1:1{query}"))
+    assert advice in profile.timeout_advice
+    assert "is a proxy" in profile.timeout_advice
 
 
 def test_guessed_scheme_points_to_the_parameter():

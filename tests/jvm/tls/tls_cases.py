@@ -143,6 +143,14 @@ def test_client_certificate_is_presented(server, client, files, cause):
     assert cause is None or cause in str(error)
 
 
+@pytest.mark.parametrize("client", ["artemis", "openwire"])
+def test_port_that_closes_at_once_may_be_a_proxy(server, client):
+    server.RequestHandlerClass = socketserver.BaseRequestHandler
+    error = attempt(server, client, None, "ca_file=ca.pem")
+    assert isinstance(error, ConnectionLostError)
+    assert "is a proxy" in str(error)
+
+
 def test_refused_client_certificate_is_named_although_the_client_still_waits(server):
     attempt(server, "artemis", "good", "ca_file=ca.pem", needs_certificate=True)  # sets the server up, and starts Java
     with pytest.raises(ConfigurationError, match="requires a client certificate"):
