@@ -2,35 +2,123 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterator
-from contextlib import suppress
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
 from typing import Any
 
 import jpype
 
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import Endpoint
+from jmsclient_jvm.profiles.ibm_mq_reasons import is_connection_lost
+from jmsclient_jvm.runtime import attach_thread, detach_thread
+from jmsclient_jvm.threads import JavaThread
 
 DEFAULT_PORT = 1414
+SLOW_SEARCH = 1.0
+"""Seconds from which a search through several hosts has probably waited for a dead one."""
+FAILED_SEARCH_TTL = 60.0
+"""Seconds before a slow search that found no queue manager is repeated."""
 _CONNECTION_NAME = re.compile(r"([^\s,()]+)\s*(?:\((\d+)\))?")
 _READ_AHEAD_VALUES = {0: DefaultReadAhead.NO, 1: DefaultReadAhead.YES, 2: DefaultReadAhead.DISABLED}  # MQREADA_*
 
 
-def backout_threshold(factory: Any, queue: str, endpoint: Endpoint) -> int | None:
+class Inquirer:
+    """Connects for the inquiries of one JMS connection, one inquiry at a time. Thread-safe.
+
+    An inquiry usually has a connection of its own, so that it occupies no conversation for long. But each dead host in a list or a
+    channel table costs the connect timeout. So the result of a slow search, a connection or a failure, serves later inquiries too.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()  # held during an inquiry, so that the others wait for the result of its search
+        self._manager: Any = None
+        self._keeps_manager = False
+        self._search_after = -math.inf
+        self._is_closed = False
+
+    def inquire(self, factory: Any, queue: str, endpoint: Endpoint, selector: str) -> int | None:
+        """Return a queue's attribute, or None if no queue manager is reached. Raises Java exceptions."""
+        constants = jpype.JClass("com.ibm.mq.constants.MQConstants")
+        with self._lock:
+            if self._manager is not None:
+                try:
+                    return self._read(queue, selector, constants)
+                except jpype.JException as exception:
+                    if not is_connection_lost(exception):
+                        raise
+            self._search(factory, endpoint, constants)
+            return None if self._manager is None else self._read(queue, selector, constants)
+
+    def close(self) -> None:
+        """Close a kept connection in the background, because its host may have died meanwhile."""
+
+        def disconnect() -> None:
+            attach_thread()
+            try:
+                with self._lock:
+                    self._disconnect()
+            finally:
+                detach_thread()
+
+        self._is_closed = True
+        if self._lock.locked() or self._manager is not None:
+            JavaThread("inquiry", disconnect, lambda: None).start()
+
+    def _search(self, factory: Any, endpoint: Endpoint, constants: Any) -> None:
+        clock = endpoint.clock
+        if self._is_closed or clock.monotonic() < self._search_after:
+            return
+        addresses = list(_connection_arguments(factory, endpoint, constants))
+        has_alternatives = len(addresses) > 1 or factory.getCCDTURL() is not None
+        start = clock.monotonic()
+        self._manager = _connect_to_first(addresses)
+        self._keeps_manager = is_slow = has_alternatives and clock.monotonic() - start >= SLOW_SEARCH
+        if is_slow and self._manager is None:
+            self._search_after = clock.monotonic() + FAILED_SEARCH_TTL
+
+    def _read(self, queue: str, selector: str, constants: Any) -> int:
+        values = jpype.JInt[1]
+        try:
+            java_queue = self._manager.accessQueue(queue, constants.MQOO_INQUIRE | constants.MQOO_FAIL_IF_QUIESCING)
+            try:
+                java_queue.inquire(jpype.JInt[:]([getattr(constants, selector)]), values, jpype.JByte[0])
+            finally:
+                if self._keeps_manager:  # otherwise the disconnect closes the queue
+                    java_queue.close()
+        except jpype.JException as exception:
+            if is_connection_lost(exception):
+                self._keeps_manager = False
+            raise
+        finally:
+            if not self._keeps_manager:
+                self._disconnect()
+        return int(values[0])
+
+    def _disconnect(self) -> None:
+        manager, self._manager = self._manager, None
+        if manager is not None:
+            with suppress(jpype.JException):
+                manager.disconnect()
+
+
+def backout_threshold(factory: Any, queue: str, endpoint: Endpoint, inquirer: Inquirer | None = None) -> int | None:
     """Return the queue's BOTHRESH, or None if the queue manager does not report it, as for an alias queue."""
-    return _inquire(factory, queue, endpoint, "MQIA_BACKOUT_THRESHOLD")
+    return _inquire(factory, queue, endpoint, "MQIA_BACKOUT_THRESHOLD", inquirer)
 
 
-def default_read_ahead(factory: Any, queue: str, endpoint: Endpoint) -> DefaultReadAhead:
+def default_read_ahead(factory: Any, queue: str, endpoint: Endpoint, inquirer: Inquirer | None = None) -> DefaultReadAhead:
     """Return the queue's DEFREADA. It has its own inquiry, because an alias queue reports it but not BOTHRESH."""
-    value = _inquire(factory, queue, endpoint, "MQIA_DEF_READ_AHEAD")
+    value = _inquire(factory, queue, endpoint, "MQIA_DEF_READ_AHEAD", inquirer)
     return DefaultReadAhead.UNKNOWN if value is None else _READ_AHEAD_VALUES.get(value, DefaultReadAhead.UNKNOWN)
 
 
-def current_depth(factory: Any, queue: str, endpoint: Endpoint) -> int | None:
+def current_depth(factory: Any, queue: str, endpoint: Endpoint, inquirer: Inquirer | None = None) -> int | None:
     """Return the queue's CURDEPTH, or None if the queue manager does not report it, as for an alias queue."""
-    depth = _inquire(factory, queue, endpoint, "MQIA_CURRENT_Q_DEPTH")
+    depth = _inquire(factory, queue, endpoint, "MQIA_CURRENT_Q_DEPTH", inquirer)
     return None if depth is None or depth < 0 else depth
 
 
@@ -39,21 +127,20 @@ def connection_names(factory: Any) -> list[tuple[str, int]]:
     return [(host, int(port or DEFAULT_PORT)) for host, port in _CONNECTION_NAME.findall(str(factory.getConnectionNameList()))]
 
 
-def _inquire(factory: Any, queue: str, endpoint: Endpoint, selector: str) -> int | None:
+def _inquire(factory: Any, queue: str, endpoint: Endpoint, selector: str, inquirer: Inquirer | None) -> int | None:
     with suppress(jpype.JException, TypeError):  # TypeError: the IBM MQ classes for Java are missing
-        constants = jpype.JClass("com.ibm.mq.constants.MQConstants")
-        for arguments in _connection_arguments(factory, endpoint, constants):
-            try:
-                manager = _connect(*arguments)
-            except jpype.JException:  # this address may be a standby instance, so try the next address
-                continue
-            try:
-                values = jpype.JInt[1]
-                java_queue = manager.accessQueue(queue, constants.MQOO_INQUIRE | constants.MQOO_FAIL_IF_QUIESCING)
-                java_queue.inquire(jpype.JInt[:]([getattr(constants, selector)]), values, jpype.JByte[0])
-                return int(values[0])
-            finally:
-                manager.disconnect()
+        if inquirer is not None:
+            return inquirer.inquire(factory, queue, endpoint, selector)
+        with closing(Inquirer()) as single_use:
+            return single_use.inquire(factory, queue, endpoint, selector)
+    return None
+
+
+def _connect_to_first(addresses: Iterable[tuple[Any, ...]]) -> Any:
+    """Return the first queue manager that accepts the connection, or None."""
+    for arguments in addresses:
+        with suppress(jpype.JException):  # this address may be a standby instance, so try the next address
+            return _connect(*arguments)
     return None
 
 
