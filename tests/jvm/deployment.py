@@ -10,6 +10,9 @@ from pathlib import Path
 from tests.support.brokers.launching import die_with_parent
 
 PROGRAMS = Path(__file__).with_name("programs")
+ROOT = Path(__file__).parents[2]
+IMPORT_PATH = (PROGRAMS, ROOT, ROOT / "backends")
+"""Lets the programs use this tree, even if the environment has another one installed."""
 PRELUDE = """
 import os, sys, jmsclient
 URL, QUEUE = os.environ["JVM_URL"], os.environ["QUEUE"]
@@ -29,7 +32,7 @@ class Deployment:
             "JVM_URL": url,
             "JMSCLIENT_URL": url,
             "JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1",
-            "PYTHONPATH": str(PROGRAMS),
+            "PYTHONPATH": os.pathsep.join(map(str, IMPORT_PATH)),
             "QUEUE": self.queue,
             **variables,
         }
@@ -43,9 +46,9 @@ class Deployment:
             process.kill()
             process.wait()
 
-    def python(self, *arguments, code=0):
+    def python(self, *arguments, code=0, timeout=500):
         command = [sys.executable, *map(str, arguments)]
-        result = subprocess.run(command, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=500)
+        result = subprocess.run(command, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=timeout)
         assert result.returncode == code, result.stdout[-6000:] + result.stderr[-3000:]
         return result.stderr if code else result.stdout
 
