@@ -13,6 +13,7 @@ import pytest
 from jmsclient import HistoryUnavailableError, Queue, SendError, connect
 from jmsclient.cli.main import main
 from jmsclient.history.outbox import OutboxQueue
+from jmsclient.operations.refused_messages import Refusal
 from jmsclient.outbox import Outbox, relay
 from jmsclient.outbox.application import using_clock
 from jmsclient.outbox.records import from_record, new_content, to_record
@@ -191,6 +192,19 @@ def test_logged_command_finds_a_refused_message_when_pasted(database_url, databa
     (line,) = (line for line in caplog.messages if "was refused" in line)
     assert main(shlex.split(line.split("`")[1].replace("\\", "/"))[1:]) == 0
     assert uuid in capsys.readouterr().out
+
+
+def test_interrupted_retry_to_another_destination_can_be_repeated(store, refuse, command, monkeypatch):
+    def fail(*_, **__):
+        raise HistoryUnavailableError("cut")
+
+    store("a1", queue="ordres")
+    store("a2", queue="biling")
+    refuse()
+    with monkeypatch.context() as patch:
+        patch.setattr(Refusal, "resolve", fail)
+        command("retry --all --destination ordres --to billing", 1)
+    assert command("retry --all --to billing") == "2 queued again for billing\n"
 
 
 def test_retry_to_another_destination_takes_the_held_messages_along_in_order(outbox, store, refuse, command, broker, receive):
