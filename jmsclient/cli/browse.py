@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.connection import READ_IN_PART, explaining_loss, open_connection, url_option
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.suggestions import suggest
@@ -32,7 +32,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
     """
     exit_code = 0
     destination = parse_destination(queue)
-    with open_connection(url, "browse") as connection:
+    with open_connection(url, "browse") as connection, explaining_loss(READ_IN_PART):
         destination = core_of(connection).destination_settings.resolve(destination)
         if is_missing_queue(connection, destination):
             echo(f"{display_name(destination)} was not found; see: {suggest('destinations list', 'url')}", err=True)

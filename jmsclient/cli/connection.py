@@ -7,18 +7,24 @@ command.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import click
 
 from jmsclient.cli.output import echo
 from jmsclient.cli.setting_options import SettingOption
-from jmsclient.errors import ConfigurationError
-from jmsclient.jms.connection import Connection, core_of
-from jmsclient.options import check_seconds
+from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, RequestTimeoutError
+from jmsclient.jms.connection import Connection, connect_to, core_of
+from jmsclient.options import ConnectionOptions, check_seconds
+from jmsclient.transport.frame_limit import is_connection_loss
 from jmsclient.transport.redaction import redact
 
 NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits; start the worker that holds the store first"
+READ_IN_PART = "nothing was changed, and any output is incomplete, so run the command again"
+EFFECT_UNKNOWN = "it is unknown whether the command took effect, so run it again"
 
 
 def url_option(command: Any) -> Any:
@@ -77,6 +83,28 @@ def open_connection(url: str | None, command: str, *, create: bool = False, **op
     if command.startswith(("browse", "dead-letters", "trace")) and connection.capabilities.browse_limit is not None:
         echo("this broker shows a browser only the messages that fit into its memory, so a queue can hold more", err=True)
     return connection
+
+
+def open_single_connection(url: str | None, command: str) -> Connection:
+    """Open a connection that does not reconnect, for a command whose consumer would take an outage for an empty queue."""
+    from jmsclient.transport.registry import parse_failover_urls
+
+    urls = replace(parse_failover_urls(checked_url(url, command)), policy=None)
+    return connect_to(urls, start=True, request_timeout=request_timeout(), options=ConnectionOptions())
+
+
+@contextmanager
+def explaining_loss(state: str | Callable[[], str]) -> Iterator[None]:
+    """Add `state` to the error of a lost or silent connection. It says what the command has done, and what is unknown."""
+    try:
+        yield
+    except ConfigurationError:  # a refusal, even if the broker has closed the connection for it
+        raise
+    except JmsClientError as error:
+        if not (is_connection_loss(error) or isinstance(error, RequestTimeoutError)):
+            raise
+        error_class = RequestTimeoutError if isinstance(error, RequestTimeoutError) else ConnectionLostError
+        raise error_class(f"{error}; {state if isinstance(state, str) else state()}") from error
 
 
 def is_store_owner(connection: Connection) -> bool:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.connection import is_store_owner, open_connection, url_option
+from jmsclient.cli.connection import EFFECT_UNKNOWN, READ_IN_PART, explaining_loss, is_store_owner, open_connection, url_option
 from jmsclient.cli.holders import release, stuck
 from jmsclient.cli.output import UNKNOWN, echo, ignored_yes_option, print_json_lines, print_table, table_option
 from jmsclient.cli.suggestions import suggest
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 PAUSE_KINDS = ("production", "insertion", "consumption")
 _EXIT_FAILURE = 1
+_MOVED_IN_PART = "it is unknown which messages were moved, so run the command again; without transactions, one may arrive twice"
 
 
 @click.group()
@@ -49,7 +50,7 @@ destinations.add_command(release)
 @table_option
 def list_destinations(url: str | None, form: str) -> None:
     """List the destinations, one URI per line."""
-    with open_connection(url, "destinations list") as connection:
+    with open_connection(url, "destinations list") as connection, explaining_loss(READ_IN_PART):
         uris = [str(destination) for destination in connection.administration.destinations()]
     if form == "json":
         print_json_lines({"destination": destination} for destination in uris)
@@ -72,7 +73,7 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
     from jmsclient.destination import parse_destination
 
     parsed = None if destination is None else parse_destination(destination)
-    with open_connection(url, "destinations stats") as connection:
+    with open_connection(url, "destinations stats") as connection, explaining_loss(READ_IN_PART):
         results = _statistics(connection, parsed)
     if form == "json":
         print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)
@@ -140,7 +141,7 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
     from jmsclient.destination import parse_destination
 
     origin, destination = parse_destination(source), parse_destination(target)
-    with open_connection(url, "destinations move") as connection:
+    with open_connection(url, "destinations move") as connection, explaining_loss(_MOVED_IN_PART):
         administration = connection.administration
         if is_store_owner(connection):
             administration.pause_consumption(origin)  # A move requires paused consumption. This pause ends when the command exits.
@@ -172,7 +173,7 @@ def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: 
     if everything == (destination is not None):
         raise ConfigurationError(f"{verb} {kind}: give one DESTINATION, or --all")
     parsed = None if destination is None else parse_destination(destination)
-    with open_connection(url, f"destinations {verb}") as connection:
+    with open_connection(url, f"destinations {verb}") as connection, explaining_loss(EFFECT_UNKNOWN):
         _require_other_store_owner(connection, verb)
         changed = getattr(connection.administration, f"{verb}_{kind}")(parsed)
     name = "every destination" if parsed is None else display_name(parsed)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.connection import EFFECT_UNKNOWN, READ_IN_PART, explaining_loss, open_connection, url_option
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name
@@ -43,7 +43,7 @@ def stuck(destination: str | None, url: str | None, form: str) -> None:
     from jmsclient.destination import parse_destination
 
     parsed_destination = None if destination is None else parse_destination(destination)
-    with open_connection(url, "destinations stuck") as connection:
+    with open_connection(url, "destinations stuck") as connection, explaining_loss(READ_IN_PART):
         holders = connection.administration.holders(parsed_destination)
     if form == "json":
         print_json_lines(asdict(holder) for holder in holders)
@@ -62,7 +62,7 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
 
     OWNER is a name from `destinations stuck`. Shows the consequences and asks for confirmation first.
     """
-    with open_connection(url, "destinations release") as connection:
+    with open_connection(url, "destinations release") as connection, explaining_loss(EFFECT_UNKNOWN):
         administration = connection.administration
         holders = [holder for holder in administration.holders() if holder.owner == owner]
         if not holders:

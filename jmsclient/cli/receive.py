@@ -14,13 +14,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.connection import explaining_loss, open_connection, open_single_connection, url_option
 from jmsclient.cli.interrupts import DeferredInterrupts
 from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
 from jmsclient.cli.output import warn
 from jmsclient.cli.send import read_seconds
 from jmsclient.destination import Queue, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.jms.connection import core_of
+from jmsclient.jms.consumer import consumer_core
 from jmsclient.jms.receiving.acknowledgement import settle_by_receiver
 from jmsclient.transport.contract import ACCEPT
 
@@ -40,6 +42,7 @@ ACK_BATCH_SIZE = 100
 REDELIVERY_TIMEOUT = 2.0
 """Seconds to wait for a printed message that was requeued together with an unprinted one."""
 _EXIT_FAILURE = 1
+_MAY_REPEAT = "the last printed messages may be delivered again"
 
 
 @click.command(short_help="Consume messages and print them.")
@@ -67,29 +70,38 @@ def receive(
     Printed messages are acknowledged in batches of up to 100. Exits with 1 if fewer messages arrive than requested. After a kill,
     the last batch is delivered again. Through a Java client, that can also follow Ctrl-C or a closed pipe. The command stops at a
     message that it cannot read, and leaves it on the queue.
+
+    A receive that waits reconnects, except with --all. Otherwise a lost connection ends the command with 1. So does a broker that
+    does not answer --all within --request-timeout.
     """
     from jmsclient import AcknowledgeMode
     from jmsclient.destination import parse_destination
 
     source = parse_destination(destination)
     limit, receive_timeout = _limit_and_timeout(count, everything, follow, timeout)
-    with open_connection(url, "receive") as connection:
+    reconnects = receive_timeout is None or (receive_timeout > 0 and not everything)
+    connect = open_connection if reconnects else open_single_connection
+    with connect(url, "receive") as connection, explaining_loss(f"more messages may be waiting, and {_MAY_REPEAT}"):
         capabilities = connection.capabilities
         is_shared = capabilities.commit_takes_delivered and capabilities.transactions and isinstance(source, Queue)
         session = connection.create_session(AcknowledgeMode.CLIENT if is_shared else AcknowledgeMode.INDIVIDUAL)
         consumer = session.create_consumer(source, selector, prefetch=min(PREFETCH, limit or PREFETCH))
+        consumer_core(consumer).feed.demand.confirms_end = everything
         _interrupt_on_sigterm()
         try:
             with DeferredInterrupts() as interrupts:
-                received = _MessagePrinter(consumer, form, interrupts, session if is_shared else None).run(limit, receive_timeout)
+                printer = _MessagePrinter(consumer, form, interrupts, session if is_shared else None)
+                received = printer.run(limit, receive_timeout)
         except BrokenPipeError:
             discard_stdout()
             return _EXIT_FAILURE
+        if received != limit:
+            _check_connected(connection)
         hint = "; its consumption is paused" if _is_paused(connection, source) else ""
     if limit is not None and received < limit:
         received_text = f"{received} of {limit} messages" if received else "no message"
         raise click.ClickException(f"{received_text} came from {display_name(source)} within {receive_timeout or 0.0:g} s{hint}")
-    return 0
+    return _EXIT_FAILURE if printer.has_lost_acknowledgement else 0
 
 
 def _limit_and_timeout(count: int | None, everything: bool, follow: bool, timeout: float | None) -> tuple[int | None, float | None]:
@@ -102,6 +114,13 @@ def _limit_and_timeout(count: int | None, everything: bool, follow: bool, timeou
         return count, None
     wait = 0.0 if timeout is None else timeout
     return (None if everything else count or 1), (None if math.isinf(wait) else wait)
+
+
+def _check_connected(connection: Connection) -> None:
+    """Raise ConnectionLostError during an outage, in which a receive finds nothing."""
+    core = core_of(connection)
+    core.check_open()
+    core.transport.ready(core.clock.deadline(0.0))
 
 
 def _is_paused(connection: Connection, destination: Destination) -> bool:
@@ -137,6 +156,7 @@ class _MessagePrinter:
         self._consumer = consumer
         self._form = form
         self._unacknowledged: list[Message] = []
+        self.has_lost_acknowledgement = False
 
     def run(self, limit: int | None, timeout: float | None) -> int:
         """Print up to `limit` messages, waiting `timeout` seconds for each. Return the number of messages printed."""
@@ -193,3 +213,6 @@ class _MessagePrinter:
         if written:
             settle_by_receiver([message.arrival for message in written[:-1]], ACCEPT)
             written[-1].acknowledge()  # also waits until the earlier acknowledgements have reached the broker
+            if (oldest := written[0].arrival) is not None and consumer_core(self._consumer).intake.has_lost(oldest):
+                warn(f"the connection was lost, so {_MAY_REPEAT}")
+                self.has_lost_acknowledgement = True

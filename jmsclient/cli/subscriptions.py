@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.connection import EFFECT_UNKNOWN, READ_IN_PART, explaining_loss, open_connection, url_option
 from jmsclient.cli.output import UNKNOWN, echo, print_json_lines, print_table, table_option
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.jms.receiving.consumer_factory import checked_name, checked_topic
@@ -35,7 +35,7 @@ def list_subscriptions(name: str | None, client_id: str | None, url: str | None,
 
     If no subscription is called NAME, the command shows those with a Java client's suffix, such as billing-66df2f4a.
     """
-    with open_connection(url, "subscriptions list", client_id=client_id) as connection:
+    with open_connection(url, "subscriptions list", client_id=client_id) as connection, explaining_loss(READ_IN_PART):
         try:
             found = sorted(_find(connection, name), key=lambda info: (info.name, info.client_id or ""))
         except UnsupportedFeatureError as error:
@@ -72,7 +72,7 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
     checked_name(name)
     if client_id is None:
         client_id = read_settings()["client_id"]
-    with open_connection(url, "subscriptions unsubscribe") as connection:
+    with open_connection(url, "subscriptions unsubscribe") as connection, explaining_loss(READ_IN_PART):
         capabilities = connection.capabilities
         if topic is not None:
             name = name_on_broker(name, checked_topic(topic), selector, capabilities)
@@ -81,7 +81,7 @@ def unsubscribe(name: str, *, topic: str | None, selector: str | None, client_id
         click.confirm(question, abort=True, err=True)
     if client_id is None and not capabilities.shared_subscriptions:
         client_id = client_id_of(name)
-    with open_connection(url, "subscriptions unsubscribe", client_id=client_id) as connection:
+    with open_connection(url, "subscriptions unsubscribe", client_id=client_id) as connection, explaining_loss(EFFECT_UNKNOWN):
         try:
             connection.create_session().unsubscribe(name)
         except InvalidDestinationError as error:

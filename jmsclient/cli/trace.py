@@ -56,7 +56,9 @@ def trace(
     """Show the timeline of the message ID (its message id or uuid property).
 
     Journals supply the workers' steps, the broker the current location, and the history the outcome. Exits with 1 if there is no
-    record of the message. The command browses every queue, or through a Java client the triggers' and error queues. To get from a
+    record of the message, or if the connection is lost.
+
+    The command browses every queue, or through a Java client the triggers' and error queues. To get from a
     message id to its uuid, it needs a journal, or the message must still be on the broker.
     """
     if not journals and history is None and url is None:
@@ -67,7 +69,7 @@ def trace(
     message_trace = Trace([id, *jms_ids(id)], triggers)
     message_trace.read_journals(journals)
     if url is not None:
-        with message_trace.querying("the broker"), open_connection(url, "trace") as connection:
+        with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():
             named = list(map(physical_destination, queues))
             message_trace.query_broker(connection, named or _known_destinations(connection, message_trace, history, namespace))
     if history is not None:
@@ -84,7 +86,7 @@ def trace(
         print_table(("time", "told by", "where", "what", "who", "details"), map(_cells, steps))
     else:
         echo(f"no record of {id} in the sources searched", err=True)
-    return 0 if steps else _EXIT_FAILURE
+    return 0 if steps and not message_trace.is_interrupted else _EXIT_FAILURE
 
 
 def _known_destinations(connection: Connection, message_trace: Trace, history: str | None, namespace: str) -> list[Destination]:

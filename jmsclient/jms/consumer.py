@@ -17,6 +17,11 @@ from jmsclient.message import Message
 from jmsclient.prefetch.close_report import CloseReport
 
 
+def consumer_core(consumer: MessageConsumer) -> ConsumerCore:
+    """Return a consumer's internals, for the parts of this library that need them."""
+    return consumer._core
+
+
 @forward_deprecated_members
 class MessageConsumer:
     """Receives messages by `receive`, a `for` loop or a listener. Get one from `Session.create_consumer`.

@@ -273,6 +273,8 @@ class Transport(ABC):
     """The dead letter queue, unless a queue or trigger names another. None if clients cannot access it."""
     max_sessions: int | None = None
     """The number of sessions, each with one receiver, that safely fit on this connection. None if the broker sets no limit."""
+    loss_count: int = 0
+    """The number of connections that this transport has lost and tried to replace. A backend leaves it at 0."""
 
     @property
     def session_count(self) -> int:

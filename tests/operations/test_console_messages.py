@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from jmsclient import ConnectionLostError
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from tests.support.shop import BEARER, Shop
 from tests.support.waiting import wait_until
 
@@ -32,6 +34,22 @@ def test_in_doubt_decision_is_applied_and_attributed_to_the_signed_in_user(shop:
     assert shop.booked == ["order-1"]
     assert "ada decided: mark as done." in [step["text"] for step in completed["steps"]]
     assert shop.act("new", second)["text"].startswith("Nothing was done. 1 refused: it was already handled")
+
+
+@pytest.mark.parametrize(("act", "method"), [("retry", "requeue"), ("drop", "drop")])
+def test_action_that_loses_its_connection_is_unknown_and_can_be_repeated(shop, monkeypatch, act, method):
+    def lose_connection(*_):
+        raise ConnectionLostError("cut")
+
+    shop.send("order-1", "order-2", fails="key")
+    (group,) = shop.reasons(2)
+    shop.bug_fixed = True
+    with monkeypatch.context() as patch:
+        patch.setattr(DeadLetterQueue, method, lose_connection)
+        result = shop.act(act, reason=group["reason"], until=group["last"])
+    assert (result["unknown"], result["whole"], "twice" in result["text"]) == (2, False, act == "retry")
+    assert result["text"].startswith("The result is unknown for 2: cut. Refresh")
+    assert shop.act(act, reason=group["reason"], until=group["last"])["count"] == 2
 
 
 def test_many_parked_messages_are_paged_and_found_by_their_full_id(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:

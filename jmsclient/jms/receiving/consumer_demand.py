@@ -19,6 +19,8 @@ class ConsumerDemand:
     def __init__(self, session: SessionResources, intake: Intake) -> None:
         self.quiesced = False
         """Whether the application has stopped the fetching permanently with `quiesce`."""
+        self.confirms_end = False
+        """Whether a receive returns nothing only after the broker has answered its drain, even with a prefetch window."""
         self._session = session
         self._intake = intake
         self._buffer = intake.buffer
@@ -39,7 +41,7 @@ class ConsumerDemand:
         If the consumer has a prefetch window, a message that is still in transit, such as a large one, can be buffered when it
         arrives. So this method then waits only for `DRAIN_TIMEOUT`, and the next receive that has to wait finishes the drain.
         """
-        if not self._buffer.window:
+        if self.confirms_end or not self._buffer.window:
             yield from as_steps(self.drain_fully)
             return
         session = self._session

@@ -1,9 +1,13 @@
-"""The operator's commands: queue depth, and saving and restoring messages."""
+"""The operator's commands: queue depth, saving and restoring messages, and requeueing dead letters."""
 
 import json
+from unittest.mock import patch
 
+from jmsclient import ConnectionLostError
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from tests.acceptance import network
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import NotApplicable, expect, needing_right, numbers
+from tests.acceptance.stage import NotApplicable, expect, needing_right, numbers, wait_for_runs
 from tests.support.waiting import wait_until
 
 
@@ -37,3 +41,31 @@ def saved_message_is_restored(stage):
         expect("message", (message.text, message.properties["amount"], message.correlation_id), ("<order/>", amount, "17"))
     expect("saved reply_to", str(copy.reply_to), json.loads(file.read_text())["reply_to"])
     expect("reply_to was replaced", redirected.reply_to not in (None, copy.reply_to), True)
+
+
+@scene
+def retry_reports_a_lost_connection_and_a_second_run_finishes(stage):
+    def fail(order: str):
+        runs.append(order)
+        raise ValueError(order)
+
+    def cut_and_requeue(*arguments):
+        network.cut()
+        requeue(*arguments)
+
+    stage.require_network()
+    stage.require_browsing(stage.failed)
+    runs, requeue, command = [], DeadLetterQueue.requeue, ("dead-letters", "retry", "--all", "--queue", stage.failed)
+    stage.send(*numbers(2))
+    with stage.worker(fail):
+        wait_for_runs(runs, 2)
+    stage.disconnect()
+    try:
+        with patch.object(DeadLetterQueue, "requeue", cut_and_requeue):
+            outcome = stage.cli(*command)
+    except ConnectionLostError as error:
+        outcome = str(error)
+    expect(f"the unknown result is named in {outcome!r}", "requeued: 0, and unknown: 2" in outcome, True)
+    stage.wait_for_returns()
+    stage.cli(*command)
+    expect("requeued", sorted(stage.texts(stage.source, 2)), numbers(2))
