@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from tests.jvm.deployment import Deployment
-from tests.support.brokers.jms_providers import IBM_MQ_CLIENT, fetch
+from tests.support.brokers.launching import compiled
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
 
+HERE = Path(__file__).parent
 PROPERTY = "com.ibm.mq.cfg.TCP.Connect_Timeout"
 INI = "TCP:\n   Connect_Timeout=1\n"
 PROGRAM = f"""
@@ -36,7 +37,8 @@ def connect_in(folder, url, files=(), variables=(), option=""):
         (folder / name).write_text(text)
     settings = {"JMSCLIENT_JVM_OPTIONS": f"-XX:TieredStopAtLevel=1 -Duser.home=@/home {option}", **dict(variables)}
     settings = {name: value.replace("@", str(folder)) for name, value in settings.items()}
-    classpath = ":".join(map(str, [folder, *Path(fetch(IBM_MQ_CLIENT)).glob("*.jar")]))
+    jars = compiled(HERE / "pom.xml", HERE / "WebLogicStandIn.java", "vendor-clients").split(":")
+    classpath = ":".join([str(folder), *(jar for jar in jars if "jakarta" not in Path(jar).name)])
     with Deployment(url, folder, CLASSPATH=classpath, **settings) as deployment:
         return deployment.python("-c", PROGRAM).splitlines()
 
@@ -65,3 +67,22 @@ def test_users_timeout_is_kept(tmp_path, dead_port, place):
     error, value = connect_in(tmp_path, f"ibmmq://127.0.0.1:{dead_port}/QM1?channel=A", *SETTINGS[place])
     assert error.startswith("IBM MQ reason 2538 ")  # without any timeout, request_timeout would end the attempt
     assert value == ("1" if place in ("option", "JAVA_TOOL_OPTIONS") else "None")
+
+
+BINDINGS = """
+cf/ClassName=com.ibm.mq.jms.MQConnectionFactory
+cf/FactoryName=com.ibm.mq.jms.MQConnectionFactoryFactory
+"""
+ADDRESSES = {"VER": 7, "TRAN": 1, "QMGR": "QM1", "CHAN": "A", "HOST": "127.0.0.1"}
+
+
+@pytest.mark.parametrize("source", ["JNDI", "class"])
+def test_factory_from_elsewhere_gets_the_default_too(tmp_path, dead_port, source):
+    bindings = BINDINGS + "".join(
+        f"cf/RefAddr/{index}/Type={name}\ncf/RefAddr/{index}/Content={value}\ncf/RefAddr/{index}/Encoding=String\n"
+        for index, (name, value) in enumerate({**ADDRESSES, "PORT": dead_port}.items())
+    )
+    setters = f"set.transportType=1&set.channel=A&set.hostName=127.0.0.1&set.port={dead_port}"
+    urls = {"JNDI": "ibmmq://?bindings=.&factory=cf", "class": f"jvm:?factory=com.ibm.mq.jms.MQConnectionFactory&{setters}"}
+    error, value = connect_in(tmp_path, urls[source], {".bindings": bindings})
+    assert (error.startswith("IBM MQ reason 2538 "), f"({dead_port})" in error, value) == (True, True, "10")
