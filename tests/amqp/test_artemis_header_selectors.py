@@ -234,3 +234,25 @@ def test_workers_reconnect_with_each_subscriptions_text(artemis, alarms):
         alarms.expect("by property", "by header", "by property")
     with connect(alarms.url) as alarms.connection:
         assert sorted(alarms.filters()) == [TRANSLATED, SELECTOR]
+
+
+@pytest.mark.parametrize("settings", [{}, LANES], ids=["one lane", "several lanes"])
+def test_subscription_with_a_bare_negation_keeps_its_text_and_backlog(alarms, events, settings):
+    alarms.prepare(selector := "urgent OR NOT region = 'EU'")
+    alarms.publish()
+    with alarms.worker(selector=selector, **settings):
+        alarms.expect("by property")
+    (warning,) = (event.text for event in events if event.name == "selector_misread")
+    assert (alarms.filters(), "NOT (region = 'EU')" in warning) == ([selector], True)
+
+
+def test_administration_selects_by_a_negation_as_jms_does(alarms):
+    administration, queue = alarms.connection.administration, f"q{alarms.name}"
+    selector = "NOT region IS NULL AND NOT JMSPriority = 1"
+    for text, properties in (("deleted", {"region": "EU"}), ("kept", {})):
+        alarms.connection.send(queue, text, properties=properties)
+    assert len(administration.messages(queue, selector)) == 1
+    administration.pause_consumption(queue)
+    assert len(administration.delete(queue, selector).done) == 1
+    administration.resume_consumption(queue)
+    assert alarms.connection.create_session().create_consumer(queue).receive(TIMEOUT).text == "kept"

@@ -17,6 +17,7 @@ from jmsclient.destination import Destination, Queue
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Peer, ReceiverSpec
+from jmsclient.transport.negated_selectors import NegatedSelectors
 from jmsclient_amqp.codec.layout_cache import LayoutCache
 from jmsclient_amqp.connection.engine_sessions import EngineSessions
 from jmsclient_amqp.connection.errors import attach_interrupted, is_unrelated_to_attach
@@ -60,6 +61,7 @@ class AmqpContext:
         self.reply_queues: set[str] = set()
         """The reply addresses that this connection has declared as a requester."""
         self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
+        self.negated_selectors = NegatedSelectors()
         self.link_names = LinkNames(has_client_id=has_client_id)
         self._pending: set[SignalSafeFuture[Any]] = set()
         # The session and description of each future in `_pending` that waits for an attach.

@@ -1,4 +1,4 @@
-"""Checks a send to Artemis's `ADDRESS::QUEUE` through Qpid JMS."""
+"""Recognises the broker behind Qpid JMS, and checks a send to Artemis's `ADDRESS::QUEUE`."""
 
 from __future__ import annotations
 
@@ -10,19 +10,37 @@ import jpype
 
 from jmsclient.destination import Destination
 from jmsclient.transport.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
+from jmsclient_jvm.profiles.base import ActiveMqBroker
 
 _ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")
+_CLASSIC_TEMPORARY_PREFIX: Final = "temp-queue://"
 
 
 def is_artemis(session: Any) -> bool | None:
     """Recognise the broker by a temporary queue, or return None. On another broker, the probes could create destinations."""
     try:
-        queue = session.createTemporaryQueue()
-        name = str(queue.getQueueName())
-        queue.delete()
+        name = _temporary_name(session)
     except jpype.JException as exception:
         return True if _ARTEMIS_CODE.search(_reason(exception)) else None
     return TEMPORARY_NAME.fullmatch(name) is not None
+
+
+def find_activemq_broker(session: Any) -> ActiveMqBroker | None:
+    """Recognise Artemis or Classic by a temporary queue. A broker that refuses one counts as Artemis, because it may be either."""
+    try:
+        name = _temporary_name(session)
+    except jpype.JException:
+        return "artemis"
+    if name.startswith(_CLASSIC_TEMPORARY_PREFIX):
+        return "classic"
+    return "artemis" if TEMPORARY_NAME.fullmatch(name) else None
+
+
+def _temporary_name(session: Any) -> str:
+    queue = session.createTemporaryQueue()
+    name = str(queue.getQueueName())
+    queue.delete()
+    return name
 
 
 def check_through_qpid(session: Any, destination: Destination, *, check_addresses: bool) -> None:

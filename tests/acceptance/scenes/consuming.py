@@ -54,6 +54,22 @@ def selector_leaves_other_messages_on_the_queue(stage):
     expect("other messages", sorted(stage.texts(stage.source, 2)), ["a", "c"])
 
 
+@scene
+def selector_negates_a_whole_comparison(stage):
+    stage.require("selectors")
+    runs, selector = [], "NOT region = 'EU' AND NOT amount BETWEEN 1 AND 9 AND NOT region IS NULL"
+
+    def book(order: str):
+        runs.append(order)
+
+    for order, region, amount in [("a", "EU", 50), ("b", "US", 5), ("c", "US", 50)]:
+        stage.send(order, properties={"region": region, "amount": amount})
+    with stage.worker(book, selector=selector):
+        wait_for_runs(runs, 1)
+    expect("runs", runs, ["c"])
+    expect("other messages", sorted(stage.texts(stage.source, 2)), ["a", "b"])
+
+
 def send_header_cases(stage, destination):
     """For each header, send a message that `_HEADER_SELECTOR` rejects. Then send one that it selects."""
     for prefix in ("not ", ""):

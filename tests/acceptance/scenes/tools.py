@@ -51,6 +51,7 @@ def retry_reports_a_lost_connection_and_a_second_run_finishes(stage):
 
     def cut_and_requeue(*arguments):
         network.cut()
+        wait_until(lambda: "link_lost" in stage.events)
         requeue(*arguments)
 
     stage.require_network()
