@@ -18,28 +18,36 @@ from jmsclient.trigger.decision import (
     InDoubtReason,
 )
 from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.resolver_notes import ResolverNote, storable_text
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 NOT_AWAITED_TEXT = (
-    "could not be resolved: the resolver returned a coroutine that never ran; bind an async resolver's arguments with "
+    "the resolver returned a coroutine that never ran; bind an async resolver's arguments with "
     "functools.partial instead of a lambda, or declare its wrapper `async def` and await the result there"
 )
 
 
 def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
-    """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
+    """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt.
+
+    An In Doubt decision leaves a note in `item`, for its parked copy.
+    """
     is_routine = pending_decision.reason == "history_lost" and context.declaration.in_doubt == "run"
     emit = context.log.emit_throttled if is_routine else context.log.emit
 
+    def keep_note(reason: InDoubtReason, text: str | None) -> None:
+        item.resolver_note = ResolverNote(reason=reason, asked_because=pending_decision.reason, text=storable_text(text))
+
     def report_failure(name: InDoubtReason, text: str, error: BaseException | None = None) -> InDoubt:
         context.counters.resolver_errors += 1
-        emit(name, item, logging.ERROR, text, error=error)
+        emit(name, item, logging.ERROR, f"could not be resolved: {text}", error=error)
+        keep_note(name, text)
         return InDoubt(name)
 
     if call.timed_out:
-        return report_failure("resolver_timed_out", "could not be resolved: the resolver timed out")
+        return report_failure("resolver_timed_out", "the resolver timed out")
     if call.error is not None:
-        text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
+        text = f"the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
         return report_failure("resolver_failed", text, call.error)
     if isinstance(call.result, Awaitable):
         if isinstance(call.result, Coroutine):
@@ -49,10 +57,12 @@ def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision:
     try:
         decision = pending_decision.after_resolver(status)
     except BaseException as error:  # noqa: BLE001  # IllegalStateError, or an error from the result's `__repr__`
-        return report_failure("resolver_failed", f"could not be resolved: {describe_error(error)}")
+        return report_failure("resolver_failed", describe_error(error))
     counter = f"resolver_{status.value}"
     setattr(context.counters, counter, getattr(context.counters, counter) + 1)
     explanation = next((extra for extra in extras if isinstance(extra, str)), None)
     text = f"is {status.name} according to the resolver" + (f": {explanation}" if explanation else "")
     emit("resolved", item, logging.INFO, text, answer=status.value, said=explanation)
+    if isinstance(decision, InDoubt):
+        keep_note(decision.reason, explanation)
     return decision
