@@ -67,6 +67,7 @@ export function messageView(back) {
 		h("h1", { class: "id" }, message.id),
 		h("p", { class: "facts" }, wrappable(facts.filter(Boolean).join(" · "))),
 		message.text && h("p", { class: "lead" }, wrappable(message.text)),
+		message.resolver_cause && resolverNote(message),
 		messageActions(message),
 		message.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, message.traceback)],
 		h("h2", null, "Timeline"),
@@ -75,6 +76,11 @@ export function messageView(back) {
 		message.content && contents(message.content),
 	);
 }
+
+const resolverNote = ({ resolver_cause: cause, resolver_text: text }) => [
+	text && h("pre", { class: "body", tabindex: 0 }, text),
+	h("p", { class: "lead" }, `The resolver was asked about this message because ${cause}.`),
+];
 
 function timelineStep(step, index, steps) {
 	const gap = index ? step.at - steps[index - 1].at : 0;
