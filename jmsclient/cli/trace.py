@@ -11,12 +11,13 @@ import click
 
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.error_queues import ErrorQueues, physical_destination
-from jmsclient.cli.history_scope import HistoryScope
-from jmsclient.cli.in_doubt import open_store
+from jmsclient.cli.history_scope import HistoryScope, unsearched_histories
+from jmsclient.cli.in_doubt import open_store, unescape
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.history.contract import stored_id_from_listing
 from jmsclient.jms.connection import Connection
 from jmsclient.message.sender_ids import jms_ids
 from jmsclient.operations.browse import can_hold_messages
@@ -53,20 +54,20 @@ def trace(
     url: str | None,
     form: str,
 ) -> int:
-    """Show the timeline of the message ID (its message id or uuid property).
+    """Show the timeline of the message ID (its message id, uuid property or key).
 
     Journals supply the workers' steps, the broker the current location, and the history the outcome. Exits with 1 if there is no
     record of the message, or if the connection is lost.
 
     The command browses every queue, or through a Java client the triggers' and error queues. To get from a
-    message id to its uuid, it needs a journal, or the message must still be on the broker.
+    message id to its key, it needs a journal, or the message must still be on the broker.
     """
     if not journals and history is None and url is None:
         raise ConfigurationError("trace needs a data source: give --journal, --history or --url, ideally all three")
     for file in journals:
         if not os.path.isfile(file):
             raise ConfigurationError(f"--journal {file!r}: there is no such file")
-    message_trace = Trace([id, *jms_ids(id)], triggers)
+    message_trace = Trace([id, stored_id_from_listing(unescape(id)), *jms_ids(id)], triggers)
     message_trace.read_journals(journals)
     if url is not None:
         with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():
@@ -78,6 +79,7 @@ def trace(
             message_trace.triggers.update(dict.fromkeys(sorted(scope.triggers)))
             if not message_trace.query_history(store):
                 echo(f"the history has no entry for {id} in namespace {namespace}", *scope.hints(), err=True)
+                echo(*unsearched_histories(history), err=True)
     echo(*message_trace.gaps, err=True)
     steps = message_trace.steps
     if form == "json":
@@ -85,7 +87,7 @@ def trace(
     elif steps:
         print_table(("time", "told by", "where", "what", "who", "details"), map(_cells, steps))
     else:
-        echo(f"no record of {id} in the sources searched", err=True)
+        echo(f"no record of {id} in the sources searched; if the handler's log line names a key, trace that", err=True)
     return 0 if steps and not message_trace.is_interrupted else _EXIT_FAILURE
 
 

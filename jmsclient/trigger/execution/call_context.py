@@ -21,7 +21,7 @@ from jmsclient.trigger.execution.middleware_chain import WorkCall
 from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
-FIELDS = ("jms_trigger", "jms_message_id", "jms_attempt")
+FIELDS = ("jms_trigger", "jms_message_id", "jms_attempt", "jms_key")
 _CURRENT_JOB: ContextVar[tuple[str, Job] | None] = ContextVar("jmsclient_call", default=None)
 
 
@@ -32,10 +32,11 @@ def calling_trigger() -> str | None:
 
 
 class HandlerLogFilter(logging.Filter):
-    """Adds `jms_trigger`, `jms_message_id` and `jms_attempt` to the log records of handlers and resolvers.
+    """Adds `jms_trigger`, `jms_message_id`, `jms_key` and `jms_attempt` to the log records of handlers and resolvers.
 
-    Add it to a `logging.Handler`, or to the `QueueHandler` if you use one. It is thread-safe and drops no record. A batch shows
-    its first 50 ids, comma-separated, and its highest attempt.
+    Add it to a `logging.Handler`, or to the `QueueHandler` if you use one. It is thread-safe and drops no record. The key is the
+    message's id in the history, which `jmsclient trace` finds. A batch shows its first 50 ids and keys, comma-separated, and its
+    highest attempt.
 
     Args:
         default: The value for other records, so that one format fits all. None leaves them unchanged.
@@ -99,9 +100,15 @@ def _items_of(job: Job) -> Sequence[WorkItem]:
     return (job.item,) if isinstance(job, ResolverCall) else job.items
 
 
-def _fields(trigger: str, job: Job) -> tuple[str, str, int]:
+def _fields(trigger: str, job: Job) -> tuple[str, str, int, str]:
     items = _items_of(job)
-    return trigger, ",".join(map(_message_id, items[:MAX_IDS_PER_EVENT])), max(item.attempt for item in items)
+    shown = items[:MAX_IDS_PER_EVENT]
+    return trigger, ",".join(map(_message_id, shown)), max(item.attempt for item in items), ",".join(map(_key, shown))
+
+
+def _key(item: WorkItem) -> str:
+    """Return the escaped id in the history, or else the message id. The former is never cut, because the history limits it."""
+    return _message_id(item) if item.id is None else printable(item.id)
 
 
 def _message_id(item: WorkItem) -> str:
