@@ -3,7 +3,7 @@
 from functools import cache, partial
 from typing import Any
 
-from jmsclient import ResolverRequest, Status, Worker
+from jmsclient import Message, ResolverRequest, Status, Worker
 
 
 def plain(request: ResolverRequest, table: str = "orders") -> Status:
@@ -38,7 +38,15 @@ async def was_sent(request: ResolverRequest) -> bool:
     return False
 
 
-def by_id(message_id: str) -> Status:
+def by_body(order: dict[str, int]) -> Status:
+    return Status.NEW
+
+
+async def by_all(order: str, message: Message, request: ResolverRequest) -> Status:
+    return Status.NEW
+
+
+def by_nothing() -> Status:
     return Status.NEW
 
 
@@ -46,6 +54,8 @@ def declare(worker: Worker) -> None:
     worker.trigger("orders", resolver=None)
     worker.trigger("orders", resolver=plain)
     worker.trigger("orders", resolver=explained)
+    worker.trigger("orders", resolver=by_body)
+    worker.trigger("orders", resolver=by_all)
     worker.trigger("orders", resolver=awaited)
     worker.trigger("orders", resolver=untyped)
     worker.trigger("orders", resolver=Ledger())
@@ -57,5 +67,5 @@ def declare(worker: Worker) -> None:
 
     worker.trigger("orders", resolver=was_billed)  # type: ignore[arg-type]
     worker.trigger("orders", resolver=was_sent)  # type: ignore[arg-type]
-    worker.trigger("orders", resolver=by_id)  # type: ignore[arg-type]
+    worker.trigger("orders", resolver=by_nothing)  # type: ignore[arg-type]
     worker.join(["a", "b"], "or", "order", resolver=was_billed)  # type: ignore[arg-type]
