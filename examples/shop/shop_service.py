@@ -1,9 +1,9 @@
-"""Follow prices and telemetry, and charge each order once. See jmsclient.toml."""
+"""Follow prices and telemetry, charge each order once, and send its receipt. See jmsclient.toml."""
 
 from dataclasses import dataclass
 from pathlib import Path
 
-from jmsclient import ResolverRequest, Status, Worker
+from jmsclient import Delivery, Status, Worker
 
 PAYMENTS = Path("payments")  # stands in for a payment provider: one file per order
 
@@ -31,17 +31,21 @@ def show_reading(reading: str) -> None:
 
 
 @worker.trigger("orders")
-def charge(order: Order) -> None:
-    PAYMENTS.mkdir(exist_ok=True)
+def charge(order: Order, delivery: Delivery) -> None:
+    if payment_state(order) != "paid":  # a run before a crash may have charged it
+        PAYMENTS.mkdir(exist_ok=True)
+        payment = PAYMENTS / str(order.id)
+        payment.write_text("pending")
+        report("charged", order.cents, "cents for order", order.id)
+        payment.write_text("paid")
+    delivery.send("receipts", order, properties={"uuid": f"receipt-{order.id}"})
+
+
+def is_payment_clear(order: Order) -> Status:
+    """Decide on an order after a crash. A Duplicate would lose the receipt."""
+    return Status.NEW if payment_state(order) in (None, "paid") else Status.IN_DOUBT
+
+
+def payment_state(order: Order) -> str | None:
     payment = PAYMENTS / str(order.id)
-    payment.write_text("pending")
-    report("charged", order.cents, "cents for order", order.id)
-    payment.write_text("paid")
-
-
-def was_charged(request: ResolverRequest) -> Status:
-    """Decide on an order that the history cannot classify, as after a crash."""
-    payment = PAYMENTS / str(request.message.get_body(Order).id)
-    if not payment.exists():
-        return Status.NEW
-    return Status.DUPLICATE if payment.read_text() == "paid" else Status.IN_DOUBT
+    return payment.read_text() if payment.is_file() else None

@@ -43,6 +43,7 @@ def test_a_new_order_is_charged(jms: Jms, history: RedisHistory) -> None:
     jms.send("orders", ORDER)
     jms.settled()
     assert (PAYMENTS / "17").read_text() == "paid"
+    assert [receipt.body for receipt in jms.messages("receipts")] == [ORDER]
 
 
 def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, report: Mock) -> None:
@@ -56,7 +57,7 @@ def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, report: Mock) -
 @pytest.mark.parametrize(
     ("payment", "charges", "parked"),
     [(None, 1, 0), ("paid", 0, 0), ("pending", 0, 1)],
-    ids=["new", "duplicate", "in_doubt"],
+    ids=["unpaid", "paid", "unclear"],
 )
 def test_the_resolver_decides_after_a_crash(
     jms: Jms, history: RedisHistory, report: Mock, payment: str | None, charges: int, parked: int
@@ -71,7 +72,7 @@ def test_the_resolver_decides_after_a_crash(
     assert (report.call_count, len(jms.in_doubt)) == (charges, parked)
 
 
-def test_a_crash_at_any_line_charges_once_or_parks_the_order(jms: Jms, report: Mock) -> None:
+def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report: Mock) -> None:
     payment = PAYMENTS / "17"
 
     def prepare() -> None:
@@ -79,11 +80,14 @@ def test_a_crash_at_any_line_charges_once_or_parks_the_order(jms: Jms, report: M
         report.reset_mock()
 
     def check(scenario: Jms) -> None:
-        if scenario.in_doubt:
+        receipts = {receipt.properties["uuid"] for receipt in scenario.messages("receipts")}
+        if scenario.in_doubt:  # a person decides
             assert payment.read_text() == "pending"
             assert report.call_count <= 1
+            assert not receipts
         else:
             assert (payment.read_text(), report.call_count) == ("paid", 1)
+            assert receipts == {"receipt-17"}  # it may repeat, but under one uuid
 
     jms.crash_everywhere(worker, [("orders", ORDER)], prepare=prepare, check=check, inside=[charge])
 
