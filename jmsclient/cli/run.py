@@ -66,7 +66,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         logs.finish()
         for warning in competing_triggers(config_of(worker).declared()):  # a child has only some of the triggers
             logger_of("worker").warning("%s", warning)
-        TriggerTables().log_unused_read_ahead(config_of(worker).definitions.values())
+        TriggerTables().log_unused_destinations(config_of(worker).definitions.values())
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()
     with serve_http(worker):

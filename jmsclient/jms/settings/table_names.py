@@ -7,7 +7,7 @@ from dataclasses import fields
 
 from jmsclient.destination import Destination, Topic, parse_destination
 from jmsclient.errors import InvalidDestinationError
-from jmsclient.jms.settings.tables import TableValue
+from jmsclient.jms.settings.tables import TableValue, as_variable_name
 
 _URI_SYNTAX = re.compile(r"[:=%]|//|___")
 """Shows that a NAME is written as a URI. A variable has `___` for `://`."""
@@ -38,3 +38,20 @@ def is_uri_of(value: TableValue, destination: Destination) -> bool:
         return False
     given = [field.name for field in fields(named) if getattr(named, field.name) != field.default]
     return named.address == destination.address and all(getattr(named, name) == getattr(destination, name) for name in given)
+
+
+def is_misspelling_of(value: TableValue, destination: Destination) -> bool:
+    """Return whether an exact NAME is one edit away from the destination's name or address, whatever their case."""
+    spell = as_variable_name if value.from_environment else str.upper
+    names = (destination.name, destination.address)
+    return "*" not in value.pattern and any(_is_one_edit(spell(value.pattern), spell(name)) for name in names)
+
+
+def _is_one_edit(first: str, second: str) -> bool:
+    """Return whether at most one character is added, replaced or swapped. A digit does not count, because it numbers siblings."""
+    for _ in range(2):  # remove the common start, and then the common end
+        while first and first[:1] == second[:1]:
+            first, second = first[1:], second[1:]
+        first, second = first[::-1], second[::-1]
+    is_swap = len(first) == 2 and first == second[::-1]
+    return (is_swap or max(len(first), len(second)) <= 1) and not any(map(str.isdigit, first + second))

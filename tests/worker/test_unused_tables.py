@@ -1,0 +1,51 @@
+"""The start's log names the destination tables that no trigger uses, and the physical queues of the triggers."""
+
+import logging
+
+import pytest
+
+from jmsclient import Worker
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch, caplog):
+    """Start a worker with these tables, and return the levels of the lines about unused ones."""
+
+    def start(*tables):
+        (file := tmp_path / "jmsclient.toml").write_text("".join(f'[destinations."{name}"]\nprefetch = 5\n' for name in tables))
+        monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
+        worker = Worker("embedded:", history=None)
+        worker.trigger("billing", error_destination="billings")(lambda: None)
+        worker.trigger("shard1", name="first")(lambda: None)
+        with caplog.at_level(logging.INFO, "jmsclient"), worker:
+            return [record.levelname for record in caplog.records if "affects no trigger" in record.getMessage()]
+
+    return start
+
+
+@pytest.mark.parametrize("name", ["biling", "billling", "bulling", "billign", "Billing", "BILLING", "queue:///biling"])
+def test_misspelt_table_gets_a_warning(start, caplog, name):
+    assert start(name, "*") == ["WARNING"]
+    assert "did you mean billing?" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "tables", [["shard2"], ["shard"], ["billing2"], ["bilingg"], ["receipts"], ["biling*"], ["biling", "billing"]]
+)
+def test_other_unused_table_is_only_mentioned(start, tables):
+    assert start(*tables) == ["INFO"]
+
+
+def test_tables_of_sources_and_error_destinations_are_not_mentioned(start):
+    assert start("billings", "shard*", "DLQ") == []
+
+
+def test_misspelt_variable_gets_a_warning(start, monkeypatch):
+    monkeypatch.setenv("JMSCLIENT_DESTINATIONS__BILING__NAME", "PROD.BILLING")
+    assert start() == ["WARNING"]
+
+
+def test_start_line_names_the_physical_queues_that_differ(start, monkeypatch, caplog):
+    assert (start(), "runs billing, first (from shard1)" in caplog.text) == ([], True)
+    monkeypatch.setenv("JMSCLIENT_DESTINATIONS__BILLING__NAME", "PROD.BILLING")
+    assert (start(), "runs billing (from PROD.BILLING), first" in caplog.text) == ([], True)
