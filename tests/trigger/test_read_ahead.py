@@ -32,7 +32,7 @@ YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
         (READ_AHEAD_QUEUE, {}, {}, "YES", "Read ahead is used: the destination sets readAheadAllowed=YES.", logging.INFO),
         (Q, {"options": YES}, {}, "YES", "whose default (DEFREADA) is YES", logging.INFO),
         (READ_AHEAD_QUEUE, {"history": "memory:"}, {}, "INHIBITED", 'add non_persistent="read_ahead"', logging.WARNING),
-        (Q, {"history": "memory:", "options": YES}, {}, "INHIBITED", "the history decided", logging.WARNING),
+        (Q, {"history": "memory:", "options": YES}, {}, "INHIBITED", "this trigger has a history", logging.WARNING),
         (READ_AHEAD_QUEUE, {}, {"transacted": True}, "INHIBITED", "the session is transacted", logging.WARNING),
         (READ_AHEAD_QUEUE, {"history": "memory:"}, {"non_persistent": "read_ahead"}, "YES", "readAheadAllowed=YES", logging.INFO),
         (READ_AHEAD_QUEUE, {"history": "memory:"}, {"non_persistent": "bypass"}, "YES", "readAheadAllowed=YES", logging.INFO),

@@ -91,3 +91,14 @@ def test_embedded_broker_does_not_advise_persistence_for_a_temporary_queue(tmp_p
             session.create_producer(destination, persistent=False).send("1")
         close_broker(broker)
     assert [event.fields["destination"] for event in named(events, "messages_ended")] == ["queue:///prices"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [({"history": "memory:"}, "this trigger has a history"), ({"transacted": True}, "the session is transacted")],
+)
+def test_warning_opens_with_its_reason(backend, events, settings, reason):
+    worker = Worker(backend.url, history=None)
+    worker.trigger("prices?RAALD=YES", **settings)(show)
+    with worker:
+        assert named(events, "read_ahead")[0].text.startswith(f"trigger 'prices': Read ahead is off, because {reason}")
