@@ -147,6 +147,7 @@ def test_buttons_control_hung_handlers_triggers_and_destinations(open_shop: Call
     wait_for_text(page.locator("table.triggers"), "suspended")
     press(page.locator(".problems"), "Resume")
     wait_for_text(page.locator("table.triggers"), "from orders")
+    press(page, "1 other destination")
     click_link(page, "held")
     press(page, "Release")
     confirm(page, "Release")
@@ -297,7 +298,7 @@ def test_console_can_be_operated_by_keyboard_alone(shop: Shop, visit: Visit) -> 
         ("3", "h1:text('No dead letters')"),
         ("/ t - 1 Enter", "h1:text('doubt-1')"),
         ("Escape 1", "table.triggers"),
-        ("j j j j Enter", "button:text('Suspend')"),
+        ("j j Enter", "button:text('Suspend')"),
         ("Tab Enter", ".problems :text('book is suspended')"),
     ]
     wait_for_text(page, "2 messages are In Doubt")

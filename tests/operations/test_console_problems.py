@@ -25,7 +25,7 @@ COUNTS = {"in_doubt": 1, "dead_letter": 1}
 OVERVIEW = {
     "at": 1.0,
     "counts": COUNTS,
-    "commonest_reason": None,
+    "dead_letters_by_owner": {"own": 1, "others": 0, "unread": 0, "commonest_reason": None, "since": None},
     "destinations": {"error": None},
     "history": {"error": None, "in_doubt_since": 1.0},
     "outbox": {"items": [{"refused": 1, "held": 0, "age": 0.0}], "error": None},
@@ -33,6 +33,7 @@ OVERVIEW = {
     "workers_error": None,
     "triggers": [TRIGGER],
 }
+NO_BROKER = {"destinations": {"error": "slow"}, "counts": COUNTS | {"dead_letter": None}, "dead_letters_by_owner": None}
 PAUSED, GROWING, SUSPENDED = "production:destination:q", "grows:destination:q", "state:trigger:t"
 
 
@@ -42,7 +43,7 @@ PAUSED, GROWING, SUSPENDED = "production:destination:q", "grows:destination:q", 
         ({}, [QUEUE], set()),
         ({"outbox": {"items": [], "error": "slow"}}, [QUEUE], {"outbox:refused"}),
         ({"history": {"error": "slow"}, "counts": COUNTS | {"in_doubt": None}}, [QUEUE], {"in_doubt"}),
-        ({"destinations": {"error": "slow"}, "counts": COUNTS | {"dead_letter": None}}, [], {"dead", "link:w", PAUSED, GROWING}),
+        (NO_BROKER, [], {"dead", "link:w", PAUSED, GROWING}),
         ({"workers": [], "triggers": [], "workers_error": "slow"}, [QUEUE], {"link:w", SUSPENDED}),
         ({"workers": [], "triggers": []}, [QUEUE], {"link:w", SUSPENDED}),
         ({"workers": [WORKER | {"state": "silent"}], "triggers": []}, [QUEUE], {"link:w", SUSPENDED}),
@@ -78,6 +79,7 @@ def test_database_outage_is_one_row_and_resolves_none_of_its_consequences():
         "triggers": [TRIGGER | {"reason": "history_unavailable"}],
         "outbox": {"items": [], "error": "refused"},
         "counts": dict.fromkeys(COUNTS),
+        "dead_letters_by_owner": None,
     }
     consequences, outage = find_problems(overview, []), overview | {"history": {"error": "refused"}}
     assert "refused Is it running?" in consequences[0].text

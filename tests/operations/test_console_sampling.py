@@ -29,6 +29,7 @@ def console(monkeypatch):
     state.connection = connection = Mock(administration=Mock(statistics=statistics, destinations=list))
     monkeypatch.setattr(destinations, "time", SimpleNamespace(monotonic=lambda: state.now))
     monkeypatch.setattr(destinations, "default_error_queues", lambda _: [])
+    monkeypatch.setattr(destinations, "_configured_addresses", lambda _: frozenset())
     state.metrics = destinations.DestinationMetrics(Mock(connection=lambda: connection, destination=parse_destination))
     state.metrics.consumed, state.depths = frozenset(f"queue:///{name}" for name in "abc"), depths
     return state

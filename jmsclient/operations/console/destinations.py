@@ -11,11 +11,12 @@ import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import partial, reduce
 from typing import TypeVar, cast
 
-from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic
+from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic, parse_destination
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError, JmsClientError, RequestTimeoutError
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.browse import can_hold_messages
@@ -29,7 +30,7 @@ T = TypeVar("T")
 CHART_POINTS, CHART_STEP = 30, 20.0
 """The number of points in a chart, and the seconds between two points."""
 MAX_OTHER_DESTINATIONS = 20
-"""The number of destinations to display in addition to those of the triggers."""
+"""The number of destinations without a trigger to display. It applies to those that the service uses, and again to the rest."""
 OTHERS_PER_SAMPLE = 4
 """The number of destinations without a trigger to refresh per sample. It is small because the queries compete with the handlers."""
 CACHE_TTL = 5.0
@@ -104,7 +105,12 @@ class DestinationMetrics:
         """The addresses that any trigger has consumed from since the console started."""
         self.errors: frozenset[str] = frozenset()
         """The addresses of the queues that hold dead letters."""
-        self._subscriptions: frozenset[tuple[str, str]] = frozenset()
+        self.triggers: frozenset[str] = frozenset()
+        """The names of the triggers that consume from `consumed`."""
+        self._outgoing: frozenset[str] = frozenset()
+        """The addresses for which the outbox has held messages since the console started."""
+        self._configured: frozenset[str] = frozenset()
+        self.subscriptions: frozenset[tuple[str, str]] = frozenset()
         """The topic address and name of each durable subscription that a trigger has consumed from."""
         self._all_addresses: list[str] = []
         self._listed_at = -math.inf
@@ -123,10 +129,22 @@ class DestinationMetrics:
         previous_addresses = (self.consumed, self.errors)
         triggers = [trigger for status in statuses for trigger in status["triggers"]]
         self._deployment.jndi_addresses |= {address for trigger in triggers for address in trigger.get("jndi_addresses", ())}
+        self.triggers |= {trigger["name"] for trigger in triggers}
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
-        self._subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
+        self.subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
         self.errors |= {address for trigger in triggers if can_hold_messages(address := trigger["error_destination"] or "")}
         return previous_addresses != (self.consumed, self.errors)
+
+    def add_outgoing(self, routes: Iterable[str]) -> None:
+        """Count these destinations, to which the service sends, as its own."""
+        for route in routes:
+            with suppress(JmsClientError):  # the outbox page reports an invalid destination
+                if not isinstance(destination := parse_destination(route), TemporaryQueue | TemporaryTopic):
+                    self._outgoing |= {destination.address}
+
+    def is_used(self, address: str) -> bool:
+        """Return whether the service is known to use a destination. Workers do not report their sends without an outbox."""
+        return address in self.consumed or address in self.errors or address in self._outgoing or address in self._configured
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
         """Add the broker's default error destination to `errors`, and return `errors`."""
@@ -150,7 +168,9 @@ class DestinationMetrics:
             for address in self._all_addresses
             if address not in trigger_addresses and (not text or text in short_name(address).lower())
         ]
-        return len(trigger_matches) + len(other_matches), trigger_matches + other_matches[:MAX_OTHER_DESTINATIONS]
+        used = [address for address in other_matches if self.is_used(address)][:MAX_OTHER_DESTINATIONS]
+        unused = [address for address in other_matches if not self.is_used(address)][:MAX_OTHER_DESTINATIONS]
+        return len(trigger_matches) + len(other_matches), trigger_matches + used + unused
 
     def sample(self) -> dict[str, Json]:
         """Query the broker, and return a row for each displayed destination by address. Raises JmsClientError."""
@@ -164,6 +184,7 @@ class DestinationMetrics:
             self._all_addresses = [
                 destination.address for destination in listed if not isinstance(destination, TemporaryQueue | TemporaryTopic)
             ]
+            self._configured = _configured_addresses(connection)
             self._listed_at = now
         displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
         self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
@@ -192,7 +213,7 @@ class DestinationMetrics:
 
     def _query_row(self, connection: Connection, address: str) -> Json:
         """Return a destination's row. A topic counts only the triggers' own subscriptions, not those of other services."""
-        names = sorted(name for topic, name in self._subscriptions if topic == address)
+        names = sorted(name for topic, name in self.subscriptions if topic == address)
         if not names:
             return self._row(address, _query_or_none(partial(_statistics, connection, self._deployment.destination(address))))
         found = {name: _query_or_none(partial(_subscription_statistics, connection, name)) for name in names}
@@ -213,6 +234,16 @@ class DestinationMetrics:
             return row | {"pending_by_kind": {}, "rate_in": None, "rate_out": None, "chart": None}
         kinds = {kind: count for kind in _PENDING_KINDS if (count := getattr(statistics.pending_by_kind, kind))}
         return row | {"pending_by_kind": kinds} | self._charts[address].add(statistics, time.monotonic())
+
+
+def _configured_addresses(connection: Connection) -> frozenset[str]:
+    """Return the physical addresses of the destinations that have their own table in the settings."""
+    settings = core_of(connection).destination_settings
+    addresses = set()
+    for name in {value.pattern for value in settings.values if "*" not in value.pattern}:
+        with suppress(JmsClientError):  # a table's name need not be a valid destination
+            addresses.add(settings.resolve(parse_destination(name)).address)
+    return frozenset(addresses)
 
 
 def _statistics(connection: Connection, destination: Destination) -> DestinationStatistics | None:

@@ -17,6 +17,7 @@ from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment, count_parked
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.outbox import OutboxCounts
+from jmsclient.operations.console.ownership import Ownership
 from jmsclient.operations.console.polled_query import PolledQuery
 from jmsclient.operations.console.problems import Problem, checked_sources, find_problems, headline_of, unknown_parts
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
@@ -33,7 +34,12 @@ class Overview:
     """Collects the data for the overview. `triggers` holds the names of all triggers seen so far."""
 
     def __init__(
-        self, deployment: Deployment, processes: WorkerProcesses, destinations: DestinationMetrics, letters: DeadLetterIndex
+        self,
+        deployment: Deployment,
+        processes: WorkerProcesses,
+        destinations: DestinationMetrics,
+        letters: DeadLetterIndex,
+        ownership: Ownership,
     ) -> None:
         self.triggers: frozenset[str] = frozenset()
         self._started = time.monotonic()
@@ -41,6 +47,7 @@ class Overview:
         self._processes = processes
         self._destinations = destinations
         self._letters = letters
+        self._ownership = ownership
         self._direct_snapshots = PolledQuery(processes.query_directly)
         self._heartbeats = PolledQuery(self._watch_heartbeats)
         self._history = PolledQuery(self._query_histories)
@@ -68,11 +75,14 @@ class Overview:
         rows = {} if isinstance(rows_or_error, str) else rows_or_error
         history = {"error": history} if isinstance(history, str) else history
         outbox = self._outbox.result_or_error(REFRESH_TIMEOUT)
+        if not isinstance(outbox, str):
+            self._destinations.add_outgoing(backlog["destination"] for backlog in outbox)
         total, addresses = self._destinations.matching(text)
-        dead_letters, is_exact = self._count_dead_letters(rows)
+        dead_letters, is_exact = self._count_dead_letters(rows, processes)
         view = {
             "at": time.time(),
             "name": self._deployment.name,
+            "service": self._ownership.service,
             "counts": {
                 "in_doubt": history.get("in_doubt"),
                 "dead_letter": dead_letters,
@@ -81,9 +91,12 @@ class Overview:
             "dead_letters_exact": is_exact,
             "dead_letters_since": self._letters.first_failure,
             "commonest_reason": self._letters.largest_group,
+            "dead_letters_by_owner": None if dead_letters is None else self._letters.by_owner(dead_letters),
             "destinations": {
                 "total": total,
-                "items": [rows[address] for address in addresses if address in rows],
+                "items": [
+                    rows[address] | {"used": self._destinations.is_used(address)} for address in addresses if address in rows
+                ],
                 "error": rows_or_error if isinstance(rows_or_error, str) else None,
             },
             "workers": [_worker_row(process) for process in processes],
@@ -152,14 +165,16 @@ class Overview:
         """
         return [(time.time() - age, text) for age, text in latest_warnings() if age <= time.monotonic() - self._started]
 
-    def _count_dead_letters(self, rows: dict[str, Json]) -> tuple[int | None, bool]:
+    def _count_dead_letters(self, rows: dict[str, Json], processes: Sequence[ProcessSnapshot]) -> tuple[int | None, bool]:
         """Return the number of dead letters, or None if it is unknown, and whether it is exact instead of a lower bound."""
         queues = [row for row in rows.values() if row["role"] == "errors"]
         is_exact = bool(queues) and all(row["messages_current"] is not None for row in queues)
         total: int = sum(row["messages_current"] or row["messages_at_least"] or 0 for row in queues)
         if not total and not is_exact:
             return None, False
-        self._letters.refresh_if_small(total)
+        received = sum(row["messages_received"] or 0 for row in queues)  # not every broker reports it
+        sent = sum(trigger.get("dead_lettered", 0) for process in processes for trigger in process.status["triggers"])
+        self._letters.refresh_if_small(total, received + sent)
         return total, is_exact
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
@@ -171,6 +186,7 @@ class Overview:
         return heartbeats
 
     def _query_histories(self) -> Json:
+        self._ownership.read_names()
         items = []
         for name, history in self._deployment.histories().items():
             started = time.monotonic()

@@ -76,9 +76,10 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
         problems += _from("triggers", _long_run_problems(trigger, sources, overview["at"]))
         problems += _from("triggers", _duplicate_problems(trigger))
     problems += _from("triggers", _loss_problems(overview["triggers"]))
-    problems += _message_problems(overview)
+    problems += _in_doubt_problems(overview)
+    problems += _dead_letter_problems(overview)
     problems += _from("outbox", _outbox_problems(overview)) if "outbox" in overview else ()
-    for destination in sorted(destinations, key=lambda item: item["name"]):
+    for destination in sorted(destinations, key=lambda item: (item["role"] == "other", item["name"])):
         problems += _from(f"destination:{destination['key']}", _destination_problems(destination))
     if overview["history"]["error"]:  # one row stands for the outage and its consequences
         problems = [problem for problem in problems if problem.source != "history"]
@@ -124,6 +125,9 @@ def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     summary = f"{pluralize(alive, 'worker')} running." if alive else "No workers found."
     if round(sum(rates)):
         summary = f"{pluralize(alive, 'worker is', 'workers are')} handling {pluralize(round(sum(rates)), 'message')} per second."
+    shares = overview["dead_letters_by_owner"]
+    if shares and shares["others"] and not shares["own"] + shares["unread"]:  # no problem mentions them
+        summary += f" Other services have {pluralize(shares['others'], 'dead letter')}."
     counts = [pluralize(levels[level], noun) for level, noun in _LEVEL_NAMES.items() if levels[level]]
     if unknown := overview["unknown"]:
         return ", ".join(counts) or "No known problems", f"{summary} Unknown: {'; '.join(unknown)}."
@@ -252,30 +256,31 @@ def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
         yield Problem("history_lost", "wrong", "The history may have lost data", text, since=max(losses.values()))
 
 
-def _message_problems(overview: Json) -> Iterator[Problem]:
+def _in_doubt_problems(overview: Json) -> Iterator[Problem]:
     if count := overview["counts"]["in_doubt"]:
         title = f"{pluralize(count, 'message is', 'messages are')} In Doubt"
         text = "Processing may be incomplete. A copy is kept until you decide."
         title = title if overview["history"].get("in_doubt_exact", True) else f"About {title}"
         since = overview["history"]["in_doubt_since"]
         yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=since, source="in_doubt")
-    if count := overview["counts"]["dead_letter"]:
+
+
+def _dead_letter_problems(overview: Json) -> Iterator[Problem]:
+    """Report the dead letters that may be this service's. Those of other services alone are no problem."""
+    shares = overview["dead_letters_by_owner"]
+    if shares and (count := shares["own"] + shares["unread"]):
+        title = ("" if overview.get("dead_letters_exact", True) else "At least ") + pluralize(count, "dead letter")
         text = "Failed messages are kept until you retry or drop them."
-        if top_reason := overview["commonest_reason"]:
+        if top_reason := shares["commonest_reason"]:
             text = f"The most common reason is {top_reason['error']}" + (
                 f" in {top_reason['trigger']}." if top_reason["trigger"] else "."
             )
-        yield Problem(
-            "dead",
-            "look",
-            ("" if overview.get("dead_letters_exact", True) else "At least ") + pluralize(count, "dead letter"),
-            text,
-            "See why",
-            ("dead-letters",),
-            since=overview.get("dead_letters_since"),
-            source="dead_letter",
-        )
-    elif count is None and (sent := sum(trigger.get("dead_lettered", 0) for trigger in overview["triggers"])):
+        if shares["unread"]:
+            text += f" {pluralize(shares['unread'], 'is', 'are')} not read yet, and may belong to other services."
+        if shares["others"]:
+            text += f" Other services have {shares['others']:,} more."
+        yield Problem("dead", "look", title, text, "See why", ("dead-letters",), since=shares["since"], source="dead_letter")
+    elif shares is None and (sent := sum(trigger.get("dead_lettered", 0) for trigger in overview["triggers"])):
         title = f"{pluralize(sent, 'dead letter')} since the workers started"
         text = "It is unknown how many of them remain."
         yield Problem("dead", "look", title, text, "See why", ("dead-letters",), source="dead_letter")

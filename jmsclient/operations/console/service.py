@@ -18,6 +18,7 @@ from jmsclient.operations.console.deployment import Deployment, ProcessQuery, Wo
 from jmsclient.operations.console.destinations import CHART_STEP, DestinationMetrics
 from jmsclient.operations.console.messages import PAGE_SIZE, MessageViews
 from jmsclient.operations.console.overview import Overview
+from jmsclient.operations.console.ownership import Ownership
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json
 from jmsclient.worker import Worker
@@ -37,9 +38,10 @@ class ConsoleService:
         contents = ContentFormatter(bodies=bodies)
         processes = WorkerProcesses(deployment)
         destinations = DestinationMetrics(deployment)
-        letters = DeadLetterIndex(deployment, destinations, contents)
+        ownership = Ownership(deployment, destinations)
+        letters = DeadLetterIndex(deployment, destinations, contents, ownership)
         self._deployment = deployment
-        self._overview = Overview(deployment, processes, destinations, letters)
+        self._overview = Overview(deployment, processes, destinations, letters, ownership)
         self._actions = ConsoleActions(deployment, processes, letters)
         self.messages = MessageViews(deployment, self._overview, letters, self._actions, contents)
         self._closed = threading.Event()

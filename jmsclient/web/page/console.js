@@ -28,7 +28,8 @@ const STALE_AFTER_MS = 4500; // the data is marked as stale after this long with
 function drawPage() {
 	const { now: snapshot, path } = page;
 	const stale = !page.locked && Date.now() - page.updatedAt > STALE_AFTER_MS;
-	const counts = snapshot?.counts ?? {};
+	const service = snapshot && (snapshot.service ?? "Unnamed service");
+	if (service) patch($("brand"), [h("span", { title: service }, service)]);
 	patch(
 		$("tabs"),
 		Object.entries(VIEWS).map(([view, [name, , count]]) =>
@@ -37,7 +38,8 @@ function drawPage() {
 				{ href: hashFor(view), "aria-current": path[0] === view && "page" },
 				icon(view),
 				h("span", null, name),
-				count && h("b", { class: counts[count] ? "" : "zero" }, badgeText(count)),
+				count && h("b", { class: ownCount(count) ? "" : "zero" }, badgeText(count)),
+				count && othersBadge(count),
 			),
 		),
 	);
@@ -63,8 +65,17 @@ function drawPage() {
 	revealOpenRow();
 }
 
+const othersCount = (name) => (name === "dead_letter" && page.now?.dead_letters_by_owner?.others) || 0;
+const ownCount = (name) => page.now?.counts[name] && page.now.counts[name] - othersCount(name);
+
+function othersBadge(name) {
+	const count = othersCount(name);
+	const title = `Other services have ${number(count)}`;
+	return count > 0 && h("small", { title }, `+${shortNumber(count)}`, h("span", { class: "unseen" }, " of other services"));
+}
+
 function badgeText(name) {
-	const count = page.now?.counts[name];
+	const count = ownCount(name);
 	const bound = name === "dead_letter" && count && page.now.dead_letters_exact === false ? "≥" : "";
 	if (phone.matches) return bound + shortNumber(count);
 	return (name === "in_doubt" && page.now?.history.in_doubt_exact === false ? "~" : bound) + number(count);

@@ -5,7 +5,7 @@ import { groupsView } from "./groups.js";
 import { emptyState, errorState, loadingState, refreshButton } from "./lists.js";
 import { load, performAction } from "./server.js";
 import { page, render } from "./state.js";
-import { elapsed } from "./words.js";
+import { elapsed, otherServiceWarning } from "./words.js";
 
 let ownerQuery = "";
 
@@ -44,11 +44,13 @@ function describe(group) {
 	const from = group.destination && `, from ${group.destination}`;
 	const owner = ownerOf(group) && `, for ${ownerOf(group)}`;
 	const when = group.first ? ` The first failed ${elapsed(group.first)} ago, the last ${elapsed(group.last)} ago.` : "";
+	const doubt = group.owner === "unknown" ? " It is unknown which service they belong to." : "";
 	return {
 		heading: group.error,
+		warning: otherServiceWarning(group),
 		explanation: group.explanation,
 		source: [group.trigger || group.destination, ownerOf(group)].filter(Boolean).join(", "),
-		facts: `on ${group.queue}${from}${owner}.${when}${group.foreign ? " Only that service can retry or drop them." : ""}`,
+		facts: `on ${group.queue}${from}${owner}.${when}${doubt}${group.foreign ? " Only that service can retry or drop them." : ""}`,
 		all: !group.foreign && { reason: group.reason, until: group.last },
 	};
 }

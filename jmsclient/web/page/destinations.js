@@ -3,7 +3,7 @@
 import { button, h } from "./elements.js";
 import { openStream, performAction } from "./server.js";
 import { page, render } from "./state.js";
-import { cell, rateChart, row, sparkline, table } from "./tables.js";
+import { cell, rateChart, row, sparkline, table, wholeRowCell } from "./tables.js";
 import { PENDING_KINDS, number, pluralize, rate } from "./words.js";
 
 const pendingSummary = (destination) =>
@@ -38,11 +38,34 @@ const COLUMNS = [
 	["In-flight detail", "kinds wide", "messages_pending", pendingSummary],
 ];
 
+let unfolded = false; // whether the destinations that the service is not known to use are shown
+let revealedPath = null; // the last route that led to one of them, so that the user can fold it away again
+
+/** Unfold the other destinations once if the route leads to one of them, as a problem's link does. */
+function revealRouted(others) {
+	if (revealedPath === page.path || !others.some(({ key }) => page.path[1] === `destination:${key}`)) return;
+	revealedPath = page.path;
+	unfolded ||= !page.filter;
+}
+
+/** Return the button that stands for `count` other destinations, followed by the rows of `others` if they are unfolded. */
+function foldRows(others, count, kinds, destinationRow) {
+	const toggle = () => ((unfolded = !unfolded), render());
+	const attributes = { "aria-expanded": String(unfolded), "data-row": "fold" };
+	const line = (key, content) => h("tr", { key, class: key }, wholeRowCell(kinds, content));
+	const rest = `${number(count - others.length)} more. Use the filter to find them.`;
+	return [
+		line("fold", button(pluralize(count, "other destination"), toggle, attributes)),
+		unfolded && others.map(destinationRow),
+		unfolded && count > others.length && line("rest", h("p", { class: "none" }, rest)),
+	];
+}
+
 export function destinationsTable({ total, items, error }) {
 	// A destination that was never used has zeros for every statistic, so only the others show what the broker reports.
 	const measured = items.filter((item) => item.exists);
 	const columns = COLUMNS.filter(([, , statistic]) => !statistic || !measured.length || measured.some((item) => item[statistic] != null));
-	const rows = items.map((destination) =>
+	const destinationRow = (destination) =>
 		row(
 			`destination:${destination.key}`,
 			destination.name,
@@ -51,8 +74,15 @@ export function destinationsTable({ total, items, error }) {
 				(destination.messages_pending != null && h("span", { class: "narrow" }, `${number(destination.messages_pending)} in flight`)),
 			columns.map(([, kind, , content]) => cell(content(destination), kind)),
 			() => destinationDetails(destination),
-		),
-	);
+		);
+	const used = items.filter((item) => item.used);
+	const others = items.filter((item) => !item.used);
+	const kinds = columns.map(([, kind]) => kind);
+	revealRouted(others);
+	const rows =
+		page.filter || !others.length
+			? items.map(destinationRow)
+			: [...used.map(destinationRow), ...foldRows(others, total - used.length, kinds, destinationRow)];
 	const headings = [["Destination"], ...columns.map(([heading, kind]) => [heading, kind])];
 	const section = table(
 		"Destinations",

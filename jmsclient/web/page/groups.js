@@ -1,34 +1,49 @@
 /* Components for the views that group stuck messages, so that a whole group shares one explanation and one set of buttons. */
 
-import { h, wrappable } from "./elements.js";
+import { h, icon, wrappable } from "./elements.js";
 import { listHeader, messageRows, splitView } from "./lists.js";
 import { messageView } from "./message.js";
 import { repairButtons } from "./repairs.js";
-import { openReason } from "./server.js";
+import { openReason, orderedGroups } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { number, pluralize } from "./words.js";
 
 /**
  * Return the groups of `page.reasons` beside the open group or message. `describe` returns a group's texts and its selection.
- * `filter.control` is shown above the groups that `filter.matches`.
+ * `filter.control` is shown above the groups that `filter.matches`. The groups of other services follow in a list of their own.
  */
 export function groupsView(title, state, describe, filter = { matches: () => true }) {
 	const { reasons, path } = page;
 	const open = [openReason()].find((group) => group && filter.matches(group));
 	const truncation = ["The list is incomplete.", ...(reasons.gaps ?? [])].join(" ");
 	const note = reasons.complete ? reasons.more && truncation : `Still loading: ${number(reasons.read)} so far.`;
+	const own = orderedGroups().filter((group) => group.owner !== "other");
+	const others = orderedGroups().filter((group) => group.owner === "other");
+	const rows = (key, groups) =>
+		h(
+			"ul",
+			{ key, class: `rows ${key}` },
+			groups.filter(filter.matches).map((group) => groupRow(group, describe(group), group === open)),
+		);
+	const warning = open && describe(open).warning;
+	const othersCount = others.reduce((sum, group) => sum + remaining(group), 0);
+	const noneText = reasons.complete && !reasons.gaps?.length ? "This service has none." : "None of this service was found so far.";
 	return splitView(
 		[
 			listHeader(title),
 			filter.control,
-			h(
-				"ul",
-				{ class: "rows" },
-				reasons.items.filter(filter.matches).map((group) => groupRow(group, describe(group), group === open)),
-			),
+			others.length > 0 && !own.length && h("p", { key: "none", class: "none next" }, noneText),
+			rows("own", own),
+			others.some(filter.matches) && [
+				h("h2", { key: "apart", class: "apart" }, "Other services", h("span", null, number(othersCount))),
+				rows("others", others),
+			],
 			note && h("p", { class: "none next" }, note),
 		],
-		path[2] ? messageView(hashFor(path[0], path[1])) : open && groupDetails(open, describe(open), state),
+		[
+			warning && h("p", { key: "warning", class: "state look" }, icon("look"), warning),
+			path[2] ? messageView(hashFor(path[0], path[1])) : open && groupDetails(open, describe(open), state),
+		],
 		path[2] || (path[1] && open),
 	);
 }

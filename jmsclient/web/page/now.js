@@ -18,7 +18,7 @@ export function nowView() {
 		h(
 			"div",
 			{ key: "columns", class: "columns" },
-			h("div", null, destinationsTable(destinations), triggersTable(triggers)),
+			h("div", null, triggersTable(triggers), destinationsTable(destinations)),
 			h(
 				"aside",
 				null,

@@ -2,7 +2,8 @@
 
 import { promptForDestination } from "./dialogs.js";
 import { button, h } from "./elements.js";
-import { performAction } from "./server.js";
+import { openReason, performAction } from "./server.js";
+import { otherServiceWarning } from "./words.js";
 
 const CONSEQUENCES = {
 	dead_letter: {
@@ -17,21 +18,24 @@ const CONSEQUENCES = {
 	},
 };
 
-/** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation. */
+/** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
+    unless it is in another service's group. */
 export function repairButtons(state, selection, name, { bulk = false, disabled = false } = {}) {
 	const texts = CONSEQUENCES[state];
+	const warning = otherServiceWarning(openReason());
+	const warned = (text) => `${warning} ${text}`.trim();
 	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
-	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text });
-	const retry = () => performAction({ act: "retry", ...selection }, bulk && confirmation("Retry", texts.retry));
+	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text: warned(text) });
+	const retry = () => performAction({ act: "retry", ...selection }, (bulk || warning) && confirmation("Retry", texts.retry));
 	const drop = () => performAction({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
 	async function redirect() {
-		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: texts.redirect });
+		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
 		if (to) performAction({ act: "retry", ...selection, to });
 	}
 	return h(
 		"div",
 		{ class: "choice" },
-		button(label("Retry"), retry, { class: "first", disabled }),
+		button(label("Retry"), retry, { class: !warning && "first", disabled }),
 		button("Retry to…", redirect, { disabled }),
 		button(label("Drop"), drop, { disabled }),
 	);

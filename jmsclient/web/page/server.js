@@ -43,6 +43,10 @@ function onOverview(overview) {
 	// A history outage replaces the rows of its consequences, and a new error clears the resolved rows.
 	const hasNewError = overview.problems.some(({ key, level }) => level === "wrong" && !previous.has(key));
 	const stays = ([, { absent, source }]) => !(source === "history" && overview.history.error) && !(hasNewError && absent === "resolved");
+	// Unread dead letters that turn out to be other services' were never this service's problem, so they are not shown as resolved.
+	const before = page.now?.dead_letters_by_owner;
+	const wereOthers = before?.own === 0 && overview.dead_letters_by_owner?.others > before.others;
+	if (wereOthers && !overview.problems.some(({ key }) => key === "dead")) previous.delete("dead");
 	page.problems = new Map([...previous].map(([key, problem]) => [key, markAbsent(problem)]).filter(stays));
 	for (const problem of overview.problems) {
 		const fresh = previous.has(problem.key) ? previous.get(problem.key).fresh : page.now !== null;
@@ -134,8 +138,13 @@ export async function load() {
 	await loadSlot("message", key && "message", { key });
 	render();
 }
+
+const OWNERS = ["own", "unknown", "other"];
+/** Return the groups with this service's first. The outbox's groups have no owner, and keep their order. */
+export const orderedGroups = () => [...(page.reasons?.items ?? [])].sort((a, b) => OWNERS.indexOf(a.owner) - OWNERS.indexOf(b.owner));
+/** Return the group that the route names, or else the first on a wide screen. Another service's group never opens by itself. */
 export const openReason = () =>
-	page.reasons?.items?.find((group) => (page.path[1] ? group.reason === page.path[1] : wideScreen.matches));
+	orderedGroups().find((group) => (page.path[1] ? group.reason === page.path[1] : wideScreen.matches && group.owner !== "other"));
 
 /** Poll while the server is still scanning the dead letters. Existing groups keep their positions, and new ones are appended. */
 async function loadMoreReasons() {

@@ -95,12 +95,14 @@ export function row(key, name, note, cells, details) {
 			h(
 				"tr",
 				{ key: "more", class: "more" },
-				h(
-					"td",
-					{ colspan: 1 + cells.filter((item) => wideScreen.matches || !item.attrs.class.includes("wide")).length },
+				wholeRowCell(
+					cells.map((item) => item.attrs.class),
 					details(),
 				),
 			),
 	];
 }
+/** Return a cell that spans the name and the visible columns. `kinds` holds the classes of each column. */
+export const wholeRowCell = (kinds, ...content) =>
+	h("td", { colspan: 1 + kinds.filter((kind) => wideScreen.matches || !kind.includes("wide")).length }, content);
 export const cell = (value, kind) => h("td", { class: value === "0" ? kind + " zero" : kind }, value);

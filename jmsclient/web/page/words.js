@@ -31,6 +31,12 @@ export const elapsedElement = (at) =>
 /** Format the time of day, with the date if it is over 12 hours ago. List rows use this because a relative time would go stale. */
 export const dateTime = (at) =>
 	page.now.at - at < 43200 ? clockTime(at) : `${DAYS.format(at * 1000)} ${clockTime(at).slice(0, 5)}`;
+/** Return a sentence if a group of dead letters is another service's. A group that names no service is known by its origin. */
+export function otherServiceWarning(group) {
+	if (group?.owner !== "other") return "";
+	if (group.service && group.service !== "default") return `Belongs to another service: ${group.service}.`;
+	return `Belongs to another service${group.destination && `, which reads ${group.destination}`}.`;
+}
 export const PENDING_KINDS = {
 	unborn: ["not due yet", "Their delivery time has not come."],
 	uncommitted_sent: ["being sent", "Sent in a transaction that has not ended."],
