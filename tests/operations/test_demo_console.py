@@ -68,6 +68,7 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
     if not console.get("in-doubt")["total"]:
         make_departure_in_doubt(jmsclient.folder / "demo", console.get("now")["name"])
     console.wait_for_problem("In Doubt")
+    console.wait_for_problem("12 dead letters")  # the count in the navigation lags behind the list
     page.reload()
     click_link(page, "In Doubt")
     screenshot("in-doubt", "Timeline")
