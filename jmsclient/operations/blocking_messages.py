@@ -12,9 +12,9 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import display_name
 from jmsclient.errors import IllegalStateError, RequestTimeoutError
 from jmsclient.history.contract import new_token
-from jmsclient.history.outbox import OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.outbox import OutboxQueue, OutboxStore, RefusedMessage
 from jmsclient.operations.refused_messages import UNCONFIRMED, Refusal
-from jmsclient.outbox.records import commit_units
+from jmsclient.outbox.records import OutboxRow, commit_units, named_rows
 from jmsclient.outbox.sender import CONFIRM_TIMEOUT, REQUEST_TIMEOUT
 
 LEASE_GRACE = REQUEST_TIMEOUT + CONFIRM_TIMEOUT
@@ -30,7 +30,7 @@ def blocking_messages(store: OutboxStore) -> list[Refusal]:
     return [
         Refusal(store, RefusedMessage(queue, *row, UNCONFIRMED))
         for queue in queues
-        for first_unit in commit_units(store.peek(queue))[:1]
+        for first_unit in commit_units(named_rows(store.peek(queue)))[:1]
         for row in first_unit
     ]
 
@@ -52,7 +52,7 @@ def set_aside(store: OutboxStore, messages: Iterable[Refusal]) -> Iterator[None]
     with ExitStack() as leases:
         for queue, by_position in by_queue.items():
             rows = leases.enter_context(_lease(store, queue, deadline))
-            if missing := by_position.keys() - {row[0] for row in rows}:
+            if missing := by_position.keys() - {row.position for row in rows}:
                 uuid = by_position[min(missing)].uuid
                 raise IllegalStateError(f"{uuid!r} no longer waits, and a relay may have sent it; nothing was changed")
         for queue, by_position in by_queue.items():
@@ -61,13 +61,13 @@ def set_aside(store: OutboxStore, messages: Iterable[Refusal]) -> Iterator[None]
 
 
 @contextmanager
-def _lease(store: OutboxStore, queue: OutboxQueue, deadline: float | None) -> Iterator[list[Row]]:
+def _lease(store: OutboxStore, queue: OutboxQueue, deadline: float | None) -> Iterator[list[OutboxRow]]:
     owner = new_token()
     while store.is_taken(queue, LEASE_GRACE) or (rows := store.take(queue, owner, LEASE)) is None:
         if SYSTEM_CLOCK.remaining(deadline) == 0:
             raise RequestTimeoutError(f"a relay is sending to {display_name(queue.destination)}, so nothing was changed; try again")
         SYSTEM_CLOCK.wakeup().wait(LEASE_POLL_INTERVAL)
     try:
-        yield rows
+        yield named_rows(rows)
     finally:
         store.settle(queue, owner, [], {})

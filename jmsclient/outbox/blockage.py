@@ -8,9 +8,8 @@ from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
-from jmsclient.history.outbox import Row
 from jmsclient.jms.sending.send_errors import SendFailure, classify
-from jmsclient.outbox.records import destination_of, uuid_of
+from jmsclient.outbox.records import OutboxRow, destination_of, uuid_of
 
 FULL_NAMING_DELAY = 120.0
 """Seconds without progress after which a full destination's first message is named, because it may never fit."""
@@ -47,7 +46,9 @@ class Blockage:
         self.standstill = None
         self.retry_at = None
 
-    def record_failure(self, error: JmsClientError | None, blocking: Sequence[Row], retry_delay: float) -> Sequence[Row]:
+    def record_failure(
+        self, error: JmsClientError | None, blocking: Sequence[OutboxRow], retry_delay: float
+    ) -> Sequence[OutboxRow]:
         """Record an attempt without progress. Return the `blocking` rows if a warning should name them now."""
         standstill = self.begin_attempt()
         self.retry_at = self._clock.monotonic() + retry_delay
@@ -59,7 +60,7 @@ class Blockage:
         target = destination_of(self._destination, blocking[0])  # it may be redirected
         # The uuid comes before the error, whose end may be cut off.
         standstill.cause = f"cannot send to {display_name(target)} (first message: {uuid_of(blocking[0])}): {error}"
-        positions = [row[0] for row in blocking]
+        positions = [row.position for row in blocking]
         if positions == self._named or (self._named and standstill.seconds < NEXT_WARNING_DELAY):
             return ()
         self._named = positions

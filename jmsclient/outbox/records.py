@@ -6,10 +6,10 @@ import hashlib
 import json
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 from uuid import UUID, uuid4
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration
@@ -107,6 +107,19 @@ def plain_address(uri: str) -> str:
     return _QUEUE_PREFIX.sub("queue:///", uri).replace("queue:////exchange/", "queue:////exchanges/", 1)
 
 
+class OutboxRow(NamedTuple):
+    """A store's `Row` with named fields."""
+
+    position: int
+    key: str
+    envelope: bytes
+
+
+def named_rows(rows: Iterable[Row]) -> list[OutboxRow]:
+    """Name the fields of rows from a store, which may return plain tuples."""
+    return list(map(OutboxRow._make, rows))
+
+
 def destination_of(queue: str, row: Row) -> str:
     """Return the destination to which a row of this outbox queue is sent."""
     _, key, envelope = row
@@ -138,24 +151,25 @@ def read(envelope: bytes) -> EnvelopeContent:
 
 def uuid_of(row: Row) -> str:
     """Return the name by which an operator selects a stored message."""
+    position, _, envelope = row
     with suppress(MessageFormatError):
-        return str(read(row[2]).properties().get("uuid"))
-    return f"unreadable-{row[0]}"
+        return str(read(envelope).properties().get("uuid"))
+    return f"unreadable-{position}"
 
 
-def commit_group_of(row: Row) -> str | None:
+def commit_group_of(row: OutboxRow) -> str | None:
     """Return the name of a stored message's commit group, or None."""
-    if b'"commit_group"' in row[2]:
+    if b'"commit_group"' in row.envelope:
         with suppress(MessageFormatError):  # the send reports the error
-            return commit_group(from_record(row[2], 0.0))
+            return commit_group(from_record(row.envelope, 0.0))
     return None
 
 
-def commit_units(rows: Sequence[Row]) -> list[list[Row]]:
+def commit_units(rows: Sequence[OutboxRow]) -> list[list[OutboxRow]]:
     """Join the rows of each commit group. Every other row is a unit of its own."""
-    units: dict[object, list[Row]] = {}
+    units: dict[object, list[OutboxRow]] = {}
     for row in rows:
-        units.setdefault(commit_group_of(row) or row[0], []).append(row)
+        units.setdefault(commit_group_of(row) or row.position, []).append(row)
     return list(units.values())
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jmsclient.history.contract import NO_LIMIT
-from jmsclient.history.outbox import OutboxQueue, OutboxStore, Row
-from jmsclient.outbox.records import plain_address
+from jmsclient.history.outbox import OutboxQueue, OutboxStore
+from jmsclient.outbox.records import OutboxRow, plain_address
 
 
 class SpellingOrder:
@@ -35,7 +35,7 @@ class SpellingOrder:
         delayed = {queue for legacy_queue, queue in pairs if ages.get(legacy_queue, 0.0) > ages.get(queue, 0.0)}
         return [queue for queue in queues if queue not in delayed]
 
-    def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
+    def split(self, queue: OutboxQueue, rows: Sequence[OutboxRow]) -> tuple[list[OutboxRow], dict[int, str]]:
         """Return the rows to send, and the positions to mark as refused with their reasons.
 
         If a key has a refused message under another spelling of the destination's URI, the first row with that key is marked as
@@ -44,7 +44,7 @@ class SpellingOrder:
         blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
         first_positions = {key: position for position, key, _ in reversed(rows) if key in blocked}
         reason = "an earlier message with its key was refused under {}; retry or drop that one, then retry this one"
-        return [row for row in rows if row[1] not in blocked], {
+        return [row for row in rows if row.key not in blocked], {
             first_positions[key]: reason.format(blocked[key]) for key in first_positions
         }
 
