@@ -1,7 +1,8 @@
 """`make bench`: measures performance as ratios to baselines that are measured in the same run.
 
-Each ratio is the median of interleaved pairs (bench_pairs.py). The program prints a table and writes `bench.jsonl`, with one line
-per ratio: its name, value, target, direction and raw measurements. docs/explanation/performance.md explains the output.
+Each ratio is the median of interleaved pairs (bench_pairs.py). The program prints and saves each row as it ends, and then a table.
+`bench.jsonl` has one line per ratio: its name, value, target, direction and raw measurements. With `--resume`, the ratios in that
+file are not measured again. docs/explanation/performance.md explains the output.
 """
 
 from __future__ import annotations
@@ -113,18 +114,32 @@ def select_ratios(only: list[str], without: list[str]) -> list[tuple[str, Ratio]
     ]
 
 
-def measure_all(ratios: list[Ratio], size: Size, pairs: int | None, output: Path) -> list[dict[str, Any]]:
-    """Measure the ratios and return their lines. `output` is rewritten after each, so an interrupted run keeps its results."""
+def measure_all(
+    ratios: list[Ratio], size: Size, pairs: int | None, output: Path, saved: list[dict[str, Any]]
+) -> list[dict[str, Any]]:
+    """Return the lines of the ratios, and measure those that are not `saved`. Each is printed and added to `output` as it ends."""
     progress = Console(stderr=True, width=120, markup=False)
-    lines = []
-    for ratio in ratios:
-        progress.print(ratio.name, style="dim")
-        try:
-            lines.append(measure(ratio, size, pairs))
-        except BenchmarkSkipped as reason:
-            progress.print(f"left out: {ratio.name}: {reason}")
-        output.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
-    return lines
+    lines = {line["name"]: line for line in saved}
+    with output.open("w", encoding="utf-8", buffering=1) as file:
+        file.writelines(json.dumps(line) + "\n" for line in saved)
+        for ratio in ratios:
+            if ratio.name in lines:
+                continue
+            progress.print(ratio.name, style="dim")
+            try:
+                line = lines[ratio.name] = measure(ratio, size, pairs)
+            except BenchmarkSkipped as reason:
+                progress.print(f"left out: {ratio.name}: {reason}")
+            else:
+                file.write(json.dumps(line) + "\n")
+                print(f"{line['ratio']:8.2f} ({line['low']:.2f} to {line['high']:.2f})  {ratio.name}", flush=True)
+    return [lines[ratio.name] for ratio in ratios if ratio.name in lines]
+
+
+def saved_lines(output: Path) -> list[dict[str, Any]]:
+    """Return the lines of an earlier run, except one that an interruption has cut short."""
+    text = output.read_text(encoding="utf-8") if output.exists() else ""
+    return [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")]
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -135,6 +150,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--messages", type=int, help="messages a measurement")
     parser.add_argument("--quick", action="store_true", help="one small pair each, to see that it runs")
     parser.add_argument("--against", metavar="COMMIT", help="compare this tree with a commit instead of with the baselines")
+    parser.add_argument("--resume", action="store_true", help="keep the ratios that the output has, and measure the others")
     parser.add_argument("--output", type=Path, default=Path("bench.jsonl"))
     options = parser.parse_args(arguments)
     selected = select_ratios(options.only, options.without)
@@ -143,9 +159,12 @@ def main(arguments: list[str] | None = None) -> int:
     if not selected:
         parser.error(f"no ratio has {' or '.join(options.only)} in its name")
     size = QUICK if options.quick else Size() if options.messages is None else Size(messages=options.messages)
+    saved = saved_lines(options.output) if options.resume else []
+    if any((line["messages"], line.get("against")) != (size.messages, options.against) for line in saved):
+        parser.error(f"--resume: {options.output} is from a run with another size or --against; repeat that run's options")
     # Closing a consumer would log the ids of thousands of discarded messages.
     logging.getLogger("jmsclient").setLevel(logging.ERROR)
-    run = partial(measure_all, size=size, pairs=1 if options.quick else options.pairs, output=options.output)
+    run = partial(measure_all, size=size, pairs=1 if options.quick else options.pairs, output=options.output, saved=saved)
     if options.against is None:
         results = table(run([ratio for _, ratio in selected]))
     else:

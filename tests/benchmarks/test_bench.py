@@ -42,6 +42,17 @@ def test_bench_runs_only_selected_ratios(tmp_path: Path) -> None:
     assert [line["name"].split(":")[0] for line in lines] == ["embedded", "selector"]
 
 
+def test_bench_resumes_after_the_saved_rows(tmp_path):
+    output, saved = run(tmp_path, "--only", "to a lambda")
+    assert f"{saved[0]['high']:.2f})  {saved[0]['name']}" in output
+    with (tmp_path / "bench.jsonl").open("a", encoding="utf-8") as file:
+        file.write('{"name": "cut sh')
+    _, lines = run(tmp_path, "--resume", "--only", "to a lambda", "--only", "embedded: send one,")
+    assert (lines[0], lines[-1]["name"].split(":")[0]) == (saved[0], "embedded")
+    with pytest.raises(AssertionError, match="repeat that run's options"):
+        run(tmp_path, "--resume", "--against", "HEAD")
+
+
 @pytest.mark.real
 @pytest.mark.timeout(300)  # the first run fetches the Java clients
 def test_bench_starts_artemis_and_java_client(tmp_path: Path) -> None:
