@@ -28,7 +28,6 @@ import jpype
 from jmsclient.errors import ConnectionLostError, JmsClientError, ResourceAllocationError
 from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
-from jmsclient_jvm.errors import describe
 
 RETRY_INTERVAL = 10.0
 """The seconds to wait before requesting another extra session after the broker refused a session.
@@ -222,7 +221,7 @@ class SessionSupply:
         named = self._context.translate(error, JmsClientError)
         if isinstance(named, ResourceAllocationError):
             return _Cause.LIMIT
-        if self._context.is_lost_connection(error) or _TIMEOUT.search(describe(error)):
+        if self._context.is_lost_connection(error) or _is_timeout(named):
             return _Cause.LOSS
         with self._lock:
             if self._reserve is not None:
@@ -278,3 +277,8 @@ class SessionSupply:
         if reserve is not None:
             with suppress(jpype.JException):
                 reserve.close()
+
+
+def _is_timeout(error: JmsClientError) -> bool:
+    """Return whether the broker has not answered at all. If the error's text is a summary, its note has the Java causes."""
+    return any(map(_TIMEOUT.search, getattr(error, "__notes__", None) or [str(error)]))
