@@ -59,7 +59,9 @@ class Ownership:
     def _may_consume(self, origin: str) -> bool:
         """Return whether a trigger may read `origin`, which a broker can record under another name than the trigger uses."""
         consumed = self._destinations.consumed
-        if not origin or not consumed or consumed & self._deployment.jndi_addresses or any(map(_WILDCARD.search, consumed)):
+        if not origin.startswith(("queue:", "topic:")):
+            return True
+        if not consumed or consumed & self._deployment.jndi_addresses or any(map(_WILDCARD.search, consumed)):
             return True
         return any(_name_parts(origin) & _name_parts(address) for address in consumed) or self._may_be_subscription(origin)
 
