@@ -242,6 +242,17 @@ def test_other_services_dead_letters_are_marked_and_never_open_first(shop: Shop,
 
 
 @pytest.mark.real
+def test_other_services_dead_letter_is_marked_when_it_is_found_by_a_search(shop: Shop, visit: Visit) -> None:
+    add_dead_letters(shop, 1, "payroll")
+    shop.reasons(1)
+    page = visit(shop.address)
+    page.get_by_role("searchbox").fill("tea")
+    page.get_by_role("searchbox").press("Enter")
+    wait_for_text(page, "Belongs to another service: payroll.")
+    assert page.locator("article .first").count() == 0
+
+
+@pytest.mark.real
 def test_console_of_an_unnamed_worker_sets_named_services_apart(shop: Shop, visit: Visit) -> None:
     add_dead_letters(shop, 2, "payroll")
     shop.stop_serving()

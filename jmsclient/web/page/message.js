@@ -5,7 +5,7 @@ import { errorState, loadingState } from "./lists.js";
 import { repairButtons } from "./repairs.js";
 import { performAction } from "./server.js";
 import { page } from "./state.js";
-import { STATES, clockTime, duration, elapsed, pluralize } from "./words.js";
+import { STATES, clockTime, duration, elapsed, otherServiceWarning, pluralize } from "./words.js";
 
 const DECISIONS = { new: "run it again", duplicate: "mark as done", send: "send again" };
 
@@ -66,6 +66,7 @@ export function messageView(back) {
 		),
 		h("h1", { class: "id" }, message.id),
 		h("p", { class: "facts" }, wrappable(facts.filter(Boolean).join(" · "))),
+		otherServiceWarning(message.attribution) && h("p", { class: "state look" }, icon("look"), otherServiceWarning(message.attribution)),
 		message.text && h("p", { class: "lead" }, wrappable(message.text)),
 		message.resolver_cause && resolverNote(message),
 		messageActions(message),
@@ -149,6 +150,7 @@ function messageActions(message) {
 				decide.new([message.key], message.id),
 			),
 		);
-	if (["dead_letter", "refused"].includes(message.state)) return repairButtons(message.state, { on: [message.key] }, message.id);
+	if (["dead_letter", "refused"].includes(message.state))
+		return repairButtons(message.state, { on: [message.key] }, message.id, { group: message.attribution });
 	return null;
 }

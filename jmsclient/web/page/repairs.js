@@ -20,9 +20,9 @@ const CONSEQUENCES = {
 
 /** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
     unless it is in another service's group. */
-export function repairButtons(state, selection, name, { bulk = false, disabled = false } = {}) {
+export function repairButtons(state, selection, name, { bulk = false, disabled = false, group = openReason() } = {}) {
 	const texts = CONSEQUENCES[state];
-	const warning = otherServiceWarning(openReason());
+	const warning = otherServiceWarning(group);
 	const warned = (text) => `${warning} ${text}`.trim();
 	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
 	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text: warned(text) });
