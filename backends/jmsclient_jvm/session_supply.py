@@ -43,6 +43,8 @@ WAIT_TIMEOUT = 10.0
 """The seconds that a request for a required session waits for an extra session to close."""
 WAIT_INTERVAL = 0.1
 _TIMEOUT = re.compile(r"(?i)timed? ?out")
+_NUMBERED_WORD = re.compile(r"\S*\d\S*")
+"""A count, an id or a port, which can differ between refusals of the same kind."""
 
 Shrink = Callable[[], object]
 """A callback that makes a receiver close its unused extra sessions.
@@ -93,7 +95,10 @@ class SessionSupply:
         self._contended_until = 0.0
         self.has_met_limit = False
         """Whether the broker has refused a session of this connection."""
-        self._has_opened_since_refusal = False
+        self._refusals: frozenset[str] = frozenset()
+        """The wordings of the refusals so far."""
+        self._proven_limits: frozenset[str] = frozenset()
+        """Those of `_refusals` after which a session has opened. A later loss has another wording."""
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
         """One callback per sender. Each starts closing the sender's session if it is unused, and returns whether it was unused."""
@@ -150,10 +155,11 @@ class SessionSupply:
         return True
 
     def _create(self, mode: int, *, is_answered: bool = False) -> Any:
-        follows_refusal = self.has_met_limit  # a request from before the refusal may also be from before a loss
+        earlier_refusals = self._refusals  # a request from before a refusal may also be from before a loss
         session = self._context.create_answered_session(mode) if is_answered else self._context.create_session(mode)
-        if follows_refusal:
-            self._has_opened_since_refusal = True
+        if earlier_refusals - self._proven_limits:
+            with self._lock:
+                self._proven_limits |= earlier_refusals
         return session
 
     def _create_beside_reserve(self, create: Callable[[], Any]) -> Any:
@@ -216,20 +222,23 @@ class SessionSupply:
     def _cause_of(self, error: Any) -> _Cause:
         """Judge an exception of `createSession`. Unless it names a limit, only an answer from the broker shows that it is one.
 
-        Such an answer also outweighs an error that names a loss, because a new session of IBM MQ may need its own socket.
+        That answer is the reserve session's, or a session that has opened since this very refusal first occurred. For a while, it
+        even outweighs an error that names a loss, because a new session of IBM MQ may need its own socket.
         """
         named = self._context.translate(error, JmsClientError)
         if isinstance(named, ResourceAllocationError):
             return _Cause.LIMIT
         if self._context.is_lost_connection(error) or _is_timeout(named):
             return _Cause.LOSS
+        wording = _NUMBERED_WORD.sub("", str(named))
         with self._lock:
+            self._refusals |= {wording}
             if self._reserve is not None:
                 return _Cause.LIMIT if self._reserve_answers() else _Cause.LOSS
-            is_recently_refused = time.monotonic() < self._retry_at
-            if is_recently_refused and self._has_opened_since_refusal:
-                return _Cause.LIMIT
-        return _Cause.LOSS if isinstance(named, ConnectionLostError) else _Cause.UNKNOWN
+            is_proven = wording in self._proven_limits
+            if isinstance(named, ConnectionLostError):
+                return _Cause.LIMIT if is_proven and time.monotonic() < self._retry_at else _Cause.LOSS
+        return _Cause.LIMIT if is_proven else _Cause.UNKNOWN
 
     def _reserve_answers(self) -> bool:
         try:

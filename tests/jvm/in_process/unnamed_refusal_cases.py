@@ -1,5 +1,6 @@
 """`createSession` fails on JVM_URL with a plain JMSException, which can mean a limit or a lost connection."""
 
+import math
 import os
 from contextlib import contextmanager
 
@@ -27,12 +28,12 @@ def context(monkeypatch):
 
 
 @contextmanager
-def refusing(context, while_=lambda: True):
+def refusing(context, while_=lambda: True, text="no session 17"):
     create_session = context.create_session
 
     def refuse(mode):
         if while_():
-            raise refusal(context)
+            raise refusal(context, text)
         return create_session(mode)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -48,16 +49,28 @@ def test_refusal_alone_does_not_show_that_the_connection_works(context):
             context.sessions.open(AUTO)
 
 
-def test_session_that_opens_after_a_refusal_proves_the_limit_while_it_is_met(context, monkeypatch):
+def test_session_that_opens_after_a_refusal_proves_only_that_limit(context, monkeypatch):
     with refusing(context):
         assert context.sessions.open_extra(print) is None
     context.sessions.open(AUTO)
-    with refusing(context):
+    with refusing(context, text="the server has gone"):
+        assert not context.is_alive()
+    monkeypatch.setattr(context.sessions, "_retry_at", 0.0)
+    with refusing(context, text="no session 18"):
         assert context.is_alive()
         with pytest.raises(ResourceAllocationError):
             context.sessions.open(AUTO)
-        monkeypatch.setattr(context.sessions, "_retry_at", 0.0)
+
+
+def test_named_loss_counts_as_a_limit_only_while_that_is_proven_and_met(context, monkeypatch):
+    monkeypatch.setattr(OpenWireProfile, "error", lambda _, exception, text: ConnectionLostError(text))
+    with refusing(context), pytest.raises(ConnectionLostError):
+        context.sessions.open_extra(print)
+    context.sessions.open(AUTO)
+    with refusing(context):
         assert not context.is_alive()
+        monkeypatch.setattr(context.sessions, "_retry_at", math.inf)
+        assert context.is_alive()
 
 
 def test_session_that_was_requested_before_the_refusal_proves_nothing(context, monkeypatch):
@@ -121,3 +134,16 @@ def test_only_a_repeated_unnamed_refusal_means_no_transactions(monkeypatch, refu
     else:
         with connect(URL) as connection:
             assert connection.capabilities.transactions is has_transactions
+
+
+def test_failure_of_every_kind_of_session_teaches_nothing(monkeypatch):
+    create_session, remaining = JvmContext.create_session, [True, True]
+
+    def fail_twice(context, mode):
+        if remaining and remaining.pop():
+            raise refusal(context)
+        return create_session(context, mode)
+
+    monkeypatch.setattr(JvmContext, "create_session", fail_twice)
+    with pytest.raises(ConnectionLostError):
+        connect(URL)
