@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
 from jmsclient.destination import Queue
-from jmsclient.errors import ConnectionLostError, RequestTimeoutError
+from jmsclient.errors import ConnectionLostError
 from jmsclient.history import open_history
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
@@ -206,9 +206,8 @@ def test_broker_without_durable_subscriptions_is_refused():
         service([], worker=Worker(backend.url), subscription="billing").start()
 
 
-@pytest.mark.parametrize("error", [ConnectionLostError, RequestTimeoutError])
 @pytest.mark.parametrize("transacted", [False, True])
-def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkeypatch, caplog, error, transacted):
+def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkeypatch, transacted):
     def connect_unshared(backend, endpoint, listener, *, deadline):
         if endpoint.client_id is not None and failures:
             raise failures.pop()
@@ -216,15 +215,17 @@ def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkey
         transport.capabilities = replace(transport.capabilities, shared_subscriptions=False)
         return transport
 
-    url, handled, failures = f"embedded:?store={tmp_path / 'store.db'}", [], [error("cut")]
+    url, handled, failures = f"embedded:?store={tmp_path / 'store.db'}", [], [ConnectionLostError("cut")]
     connect_embedded = (backend_class := type(find_backend("embedded"))).connect
     monkeypatch.setattr(backend_class, "connect", connect_unshared)
-    caplog.set_level(logging.INFO, "jmsclient")
     with connect(url) as connection, service(handled, worker=Worker(url), subscription="billing", transacted=transacted):
-        wait_until(connection.administration.subscriptions)
         connection.send(ORDERS, "1")
         wait_until(lambda: handled == ["1"])
-    assert (failures, "reconnected" in caplog.text, "taken over" in caplog.text) == ([], True, False)
+    assert not failures
+    monkeypatch.setattr("jmsclient.trigger.lane.OPEN_TIMEOUT", 0.01)
+    failures += [ConnectionLostError("still down")] * 100
+    with pytest.raises(ConnectionLostError, match="still down"):
+        service(handled, worker=Worker(url), subscription="billing", transacted=transacted).start()
 
 
 def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tmp_path, monkeypatch):

@@ -1,6 +1,7 @@
 """A message whose commit was not confirmed runs again only if its return proves the rollback."""
 
 import math
+import time
 
 import pytest
 
@@ -64,8 +65,10 @@ def test_message_without_proof_is_parked(run, provenance):
 
 
 def test_unidentified_message_is_parked_without_waiting_for_the_lease(run, monkeypatch):
-    monkeypatch.setattr("jmsclient.trigger.policies.rollback_proofs.DEAD_OWNER_DELAY", 0.1)
+    monkeypatch.setattr("jmsclient.trigger.policies.rollback_proofs.DEAD_OWNER_DELAY", 0.4)
+    started = time.monotonic()
     assert run(*[None] * 20, first=None, options=TriggerOptions(in_progress_delay=0.1)) == ([], ["abandoned"])
+    assert time.monotonic() - started > 0.35  # a slow commit may still arrive
 
 
 @pytest.mark.slow
