@@ -41,6 +41,17 @@ def test_list_without_reconnecting_tries_each_broker_once(peer, first):
     assert len(peer.conversations) == 1
 
 
+def test_backup_that_is_down_hides_no_refusal_without_reconnecting(peer):
+    peer.on[OPEN] = lambda conversation, _: (
+        conversation.send(0, OPEN, text("primary")),
+        conversation.send(0, CLOSE, condition("amqp:unauthorized-access")),
+    )
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        with pytest.raises(jmsclient.ConfigurationError):
+            jmsclient.connect(f"failover:({peer.url},amqp://127.0.0.1:{down.getsockname()[1]})?reconnect=no")
+
+
 def test_broker_that_hangs_during_reconnect_is_skipped(peer, monkeypatch):
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.STEP_TIMEOUT", 0.1)
     with Peer() as hanging, jmsclient.connect(f"failover:({peer.url},{hanging.url})", request_timeout=600) as connection:
