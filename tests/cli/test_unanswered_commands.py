@@ -10,8 +10,10 @@ from jmsclient.cli.main import main
 from jmsclient.cli.repair_tally import RepairTally
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.jms.connection import core_of
+from jmsclient.jms.consumer import consumer_core
 from jmsclient.message.dead_letter import ORIGINAL_DESTINATION
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.dead_letters import DeadLetterRetry
 from jmsclient.operations.trace import Trace
 from jmsclient.testing import ScriptedBackend
 from tests.support.amqp.peer import FLOW, Peer, record_credit
@@ -102,6 +104,37 @@ def test_dead_letters_stay_if_their_connection_was_replaced(action):
             with pytest.raises(ConnectionLostError):
                 letters.find(lambda _: False, None)
         assert (len(backend.waiting("failed")), backend.waiting("orders")) == (1, [])
+
+
+@pytest.mark.parametrize("is_reported", [False, True])
+def test_refusal_during_a_loss_is_not_final(store, monkeypatch, is_reported):
+    def lose(*_):
+        raise ConnectionLostError("cut")
+
+    with connect(store) as connection:
+        connection.send("failed", "no origin")
+        with DeadLetterQueue(connection, Queue("failed")) as letters:
+            results = DeadLetterRetry(letters=letters, to_trigger=print).run(letters.find(lambda _: True, 1))
+            monkeypatch.setattr(letters, "check_no_known_loss" if is_reported else "check_connection", lose)
+            if not is_reported:
+                assert next(results).problem
+            with pytest.raises(ConnectionLostError):
+                next(results)
+
+
+def test_waiting_receive_fails_if_its_acknowledgement_was_lost(monkeypatch, capsys):
+    def receive_and_lose(consumer, timeout):
+        message = receive(consumer, timeout)
+        backend.lose_link()
+        wait_until(lambda: consumer_core(consumer).intake.has_lost(message.arrival))
+        return message
+
+    receive = MessageConsumer.receive
+    monkeypatch.setattr(MessageConsumer, "receive", receive_and_lose)
+    with ScriptedBackend() as backend:
+        backend.deliver("orders", "tea")
+        assert main(["receive", "orders", "--timeout", "30", "--url", f"failover:({backend.url})"]) == 1
+    assert "may be delivered again" in capsys.readouterr().err
 
 
 def test_tally_says_what_is_done_and_unknown():
