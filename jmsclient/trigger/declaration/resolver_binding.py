@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from inspect import Parameter
 from types import NoneType, UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin
@@ -22,7 +22,14 @@ from jmsclient.message.typed_bodies import converter
 from jmsclient.trigger.declaration.binding import body_argument, is_context
 from jmsclient.trigger.declaration.decoding import decoded_argument
 from jmsclient.trigger.declaration.joins import JoinSpec, messages, set_in_order
-from jmsclient.trigger.declaration.signatures import Unresolved, check_wrapper, parameters_of, signature_of, with_parameters
+from jmsclient.trigger.declaration.signatures import (
+    Unresolved,
+    called_function,
+    check_wrapper,
+    parameters_of,
+    signature_of,
+    with_parameters,
+)
 from jmsclient.trigger.delivery import ResolverRequest
 
 Argument = Callable[[ResolverRequest], Any]
@@ -100,7 +107,7 @@ def _plan_reading(annotation: Any, decode: Decoder | None) -> Callable[[Message,
         if decode is not None:
             return decoded_argument(decode, annotation, for_key=False)
         convert = converter(annotation)
-    except ConfigurationError:  # the annotations of the type's fields cannot be resolved
+    except (ConfigurationError, TypeError):  # the annotation is no type, or those of its fields cannot be resolved
         return None
     return None if convert is None else body_argument(convert)
 
@@ -116,7 +123,11 @@ def _members(annotation: Any) -> list[Any]:
 def _says_nothing(hint: Any) -> bool:
     """Return whether a `ResolverRequest` may satisfy the annotation, so that it is no reason to pass a body."""
     is_protocol = any(base.__name__ == "Protocol" for base in getattr(get_origin(hint) or hint, "__bases__", ()))
-    return hint in (Parameter.empty, Any, object) or isinstance(hint, Unresolved | TypeVar) or is_protocol
+    return (
+        (get_origin(hint) or hint) in (Parameter.empty, Any, object, Hashable)
+        or isinstance(hint, Unresolved | TypeVar)
+        or is_protocol
+    )
 
 
 def _members_of_set(request: ResolverRequest, join: JoinSpec | None) -> list[Message]:
@@ -126,13 +137,21 @@ def _members_of_set(request: ResolverRequest, join: JoinSpec | None) -> list[Mes
 
 
 def _wrapper_takes_request(function: Callable[..., Any], declared: Parameter) -> bool:
-    """Return whether a decorator's wrapper has another parameter than the resolver, so that it may make the body itself."""
+    """Return whether a decorator may make the body itself, because it has a parameter of its own or reads `.message`."""
     name = _first_parameter(function)
-    if name in ("", declared.name):
+    if name in ("", declared.name) and not _wrapper_reads_message(function):
         return False
     if "request" not in name.lower():
-        _warn_of_request(_name(function), f"its decorator's wrapper has its own parameter {name!r}; let the wrapper take *args")
+        advice = "let its wrapper only pass *args on, or name the wrapper's parameter `request`"
+        _warn_of_request(_name(function), f"its decorator seems to expect one; {advice}")
     return True
+
+
+def _wrapper_reads_message(function: Callable[..., Any]) -> bool:
+    def reads_message(wrapper: Any) -> bool:
+        return hasattr(wrapper, "__code__") and "message" in wrapper.__code__.co_names
+
+    return hasattr(inspect.unwrap(called_function(function), stop=reads_message), "__wrapped__")
 
 
 def _first_parameter(function: Callable[..., Any]) -> str:

@@ -1,15 +1,15 @@
 """A resolver takes the body, the Message or the request by annotation, and every earlier form keeps the request."""
 
 import functools
+from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Annotated, Any, Protocol, TypeVar
 from unittest.mock import Mock
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, Queue, ResolverRequest, Status, Worker
+from jmsclient import ConfigurationError, Delivery, Message, ResolverRequest, Status, Worker
 from jmsclient.trigger.declaration import resolver_binding
-from jmsclient.trigger.declaration.joins import JoinSpec
 from jmsclient.trigger.declaration.resolver_binding import bind_resolver
 from tests.support.recorded import named
 from tests.support.waiting import wait_until
@@ -69,7 +69,7 @@ def test_annotation_chooses_the_body_or_the_message(decode, annotation, expected
 @pytest.mark.parametrize(
     "annotation",
     [
-        *(Any, object, HasId, HasId | None, TypeVar("T"), "only_typing.ResolverRequest", "1 / 0"),
+        *(Any, object, Hashable, HasId, HasId | None, TypeVar("T"), "only_typing.ResolverRequest", "1 / 0"),
         *(ResolverRequest, ResolverRequest | None, ResolverRequest | Order, Annotated[ResolverRequest, "why"]),
     ],
 )
@@ -93,11 +93,18 @@ def test_decorator_that_makes_the_body_keeps_the_request(caplog):
 
 
 @pytest.mark.parametrize(
-    "resolver", [*map(taking, [int, Plain, Delivery, "OnlyTyping"]), functools.wraps(taking(Order))(lambda value: value)]
+    "resolver", [*map(taking, [int, Plain, Delivery, "OnlyTyping", [1]]), functools.wraps(taking(Order))(lambda value: value)]
 )
 def test_parameter_that_cannot_get_a_body_gets_the_request_with_a_warning(resolver, caplog):
     assert bind_resolver(resolver, None, None)(REQUEST) is REQUEST
     assert "gets a ResolverRequest and not the body" in caplog.text
+
+
+@pytest.mark.parametrize("outer", [lambda function: function, passing_on])
+def test_decorator_that_reads_the_requests_message_keeps_the_request(outer):
+    resolver = taking(Message)
+    for wrapper in (lambda *arguments: resolver(arguments[0].message), lambda first: resolver(first.message)):
+        assert bind_resolver(outer(functools.wraps(resolver)(wrapper)), None, None)(REQUEST) is REQUEST.message
 
 
 def test_request_and_message_can_stand_beside_the_body():
@@ -128,10 +135,22 @@ def test_unusable_resolver_is_refused(resolver, problem):
         bind_resolver(resolver, None, None)
 
 
-@pytest.mark.parametrize(("kind", "annotation", "expected"), [("and", list[Order], [Order(17)]), ("xor", Order, Order(17))])
-def test_resolver_of_a_join_takes_what_its_handler_takes(kind, annotation, expected):
-    join = Mock(JoinSpec, kind=kind, destinations=(Queue("a"), Queue("b")))
-    assert bind_resolver(taking(annotation), None, join)(REQUEST) == expected
+@pytest.mark.parametrize(("kind", "annotation", "expected"), [("and", list[Order], [Order(1), Order(2)]), ("xor", Order, Order(2))])
+def test_resolver_of_a_join_takes_what_its_handler_takes(jms, kind, annotation, expected):
+    def handle(orders):
+        handled.append(orders)
+
+    def resolve(orders):
+        resolved.append(orders)
+        return Status.DUPLICATE
+
+    handle.__annotations__["orders"] = resolve.__annotations__["orders"] = annotation
+    worker, handled, resolved = Worker(history="redis://history.example.com"), [], []
+    worker.join(["a", "b"], kind, "order", name="j", resolver=resolve)(handle)
+    sent = [(queue, Message({"id": number}, properties={"order": "17"})) for queue, number in (("b", 2), ("a", 1))]
+    jms.crash_everywhere(worker, sent if kind == "and" else sent[:1], prepare=lambda: None, check=lambda _: None)
+    assert resolved
+    assert all(argument == expected for argument in (*handled, *resolved))
 
 
 def was_booked(order: Order):
