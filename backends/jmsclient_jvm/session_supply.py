@@ -148,11 +148,18 @@ class SessionSupply:
 
     def proves_connection(self) -> bool:
         """Return whether a session opens, or is refused by a limit."""
+        return self._probe() in (None, _Cause.LIMIT)
+
+    def proves_loss(self) -> bool:
+        """Return whether a session fails to open, and no limit can be the reason."""
+        return self._probe() is _Cause.LOSS
+
+    def _probe(self) -> _Cause | None:
         try:
             self._create(self._context.receive_mode).close()
         except jpype.JException as error:
-            return self._cause_of(error) is _Cause.LIMIT
-        return True
+            return self._cause_of(error)
+        return None
 
     def _create(self, mode: int, *, is_answered: bool = False) -> Any:
         earlier_refusals = self._refusals  # a request from before a refusal may also be from before a loss

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import jpype
 
 from jmsclient.deprecated import forward_deprecated_names
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import ConnectionLostError, JmsClientError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink, Verb
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import AUTO, JvmContext
@@ -151,9 +151,17 @@ class BrowsingReceiver(AutoAcknowledgeReceiver):
 
     def _fetch(self) -> None:
         while self._has_demand():
-            self._has_more = bool(self._messages.hasMoreElements())
-            if self._has_more and (message := self._messages.nextElement()) is not None:
+            if not self._messages.hasMoreElements():
+                self._confirm_end()
+            elif (message := self._messages.nextElement()) is not None:
                 self._deliver_settled([self._decoder.read(message)])
+
+    def _confirm_end(self) -> None:
+        """Raise ConnectionLostError if a loss has ended the enumeration, which cannot throw a JMSException."""
+        if self._context.failure is None and self._context.sessions.proves_loss():
+            raise ConnectionLostError("the connection was lost while a queue was browsed")
+        self._context.check()
+        self._has_more = False
 
     def _fail(self, error: JmsClientError) -> None:
         """Close the browser with the error, because an incomplete list would look complete."""

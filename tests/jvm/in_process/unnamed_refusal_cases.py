@@ -2,7 +2,9 @@
 
 import math
 import os
+import threading
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import jpype
 import pytest
@@ -11,6 +13,9 @@ from jmsclient import ConnectionLostError, ResourceAllocationError, connect
 from jmsclient_jvm import session_supply
 from jmsclient_jvm.context import AUTO, TRANSACTED, JvmContext
 from jmsclient_jvm.profiles.activemq import OpenWireProfile
+from jmsclient_jvm.receivers.automatic import BrowsingReceiver
+from tests.acceptance import network
+from tests.support.waiting import TIMEOUT
 
 URL = os.environ["JVM_URL"]
 
@@ -147,3 +152,28 @@ def test_failure_of_every_kind_of_session_teaches_nothing(monkeypatch):
     monkeypatch.setattr(JvmContext, "create_session", fail_twice)
     with pytest.raises(ConnectionLostError):
         connect(URL)
+
+
+def test_browser_does_not_take_an_unreported_loss_for_the_end(monkeypatch):
+    def end_silently(receiver):
+        network.cut()
+        assert noticed.wait(TIMEOUT)
+        receiver._messages = SimpleNamespace(hasMoreElements=lambda: False)
+        fetch(receiver)
+
+    fetch, noticed = BrowsingReceiver._fetch, threading.Event()
+    monkeypatch.setattr(JvmContext, "_on_exception", lambda *_: noticed.set())
+    monkeypatch.setattr(BrowsingReceiver, "_fetch", end_silently)
+    with connect(URL) as connection, pytest.raises(ConnectionLostError):
+        list(connection.create_session().create_browser("browsed"))
+
+
+def test_browser_ends_at_an_unproven_limit(monkeypatch):
+    def fetch_at_limit(receiver):
+        with refusing(receiver._context):
+            fetch(receiver)
+
+    fetch = BrowsingReceiver._fetch
+    monkeypatch.setattr(BrowsingReceiver, "_fetch", fetch_at_limit)
+    with connect(URL) as connection:
+        assert list(connection.create_session().create_browser("browsed")) == []
