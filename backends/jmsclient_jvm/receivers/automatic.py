@@ -158,10 +158,19 @@ class BrowsingReceiver(AutoAcknowledgeReceiver):
 
     def _confirm_end(self) -> None:
         """Raise ConnectionLostError if a loss has ended the enumeration, which cannot throw a JMSException."""
-        if self._context.failure is None and self._context.sessions.proves_loss():
-            raise ConnectionLostError("the connection was lost while a queue was browsed")
-        self._context.check()
+        if not (self._context.is_alive() or self._works_at_limit()):
+            raise ConnectionLostError(self._context.failure or "the connection was lost while a queue was browsed")
         self._has_more = False
+
+    def _works_at_limit(self) -> bool:
+        """Return whether the browser's own session works, although no further session opens."""
+        if self._context.failure is not None or self._context.sessions.proves_loss():
+            return False
+        try:
+            self._slot.session.recover()
+        except jpype.JException:
+            return False
+        return True
 
     def _fail(self, error: JmsClientError) -> None:
         """Close the browser with the error, because an incomplete list would look complete."""

@@ -3,7 +3,7 @@
 import math
 import os
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from types import SimpleNamespace
 
 import jpype
@@ -168,12 +168,15 @@ def test_browser_does_not_take_an_unreported_loss_for_the_end(monkeypatch):
         list(connection.create_session().create_browser("browsed"))
 
 
-def test_browser_ends_at_an_unproven_limit(monkeypatch):
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_browsers_own_session_decides_after_an_unproven_refusal(monkeypatch, is_lost):
     def fetch_at_limit(receiver):
+        if is_lost:
+            receiver._slot.session.close()
         with refusing(receiver._context):
             fetch(receiver)
 
     fetch = BrowsingReceiver._fetch
     monkeypatch.setattr(BrowsingReceiver, "_fetch", fetch_at_limit)
-    with connect(URL) as connection:
+    with connect(URL) as connection, pytest.raises(ConnectionLostError) if is_lost else nullcontext():
         assert list(connection.create_session().create_browser("browsed")) == []
