@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
 from jmsclient.destination import Queue
-from jmsclient.errors import ConnectionLostError
+from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.history import open_history
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
@@ -222,10 +222,14 @@ def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkey
         connection.send(ORDERS, "1")
         wait_until(lambda: handled == ["1"])
     assert not failures
-    monkeypatch.setattr("jmsclient.trigger.lane.OPEN_TIMEOUT", 0.01)
-    failures += [ConnectionLostError("still down")] * 100
-    with pytest.raises(ConnectionLostError, match="still down"):
-        service(handled, worker=Worker(url), subscription="billing", transacted=transacted).start()
+    monkeypatch.setattr("jmsclient.transport.reconnect.standby.BRIEF_LOSS_TIMEOUT", 0)
+    for error in (ConnectionLostError, RequestTimeoutError):  # a longer outage continues in the background
+        handled.clear()
+        failures += [error("still down")] * 1000
+        with connect(url) as connection, service(handled, worker=Worker(url), subscription="billing", transacted=transacted):
+            connection.send(ORDERS, "2")
+            failures.clear()
+            wait_until(lambda: handled == ["2"])
 
 
 def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tmp_path, monkeypatch):
