@@ -90,7 +90,6 @@ def test_error_for_a_folder_without_ibm_client_names_the_command(monkeypatch):
         raise TypeError(f"Class {name} is not found")
 
     monkeypatch.setattr("jpype.JClass", unknown_class)
-    monkeypatch.setattr("jmsclient_jvm.profiles.ibm_mq.set_default_connect_timeout", lambda: None)  # needs a running Java
     Path("lib").mkdir()
     expected = pytest.raises(ConfigurationError, match=r"lacks com.ibm.mq.jakarta.client.* run `.*jars ibmmq lib`")
     with expected, listing_missing_requirements(parse_url(f"{IBM_MQ}&classpath=lib")):
