@@ -172,6 +172,8 @@ def test_browser_does_not_take_an_unreported_loss_for_the_end(monkeypatch):
 def test_browsers_own_session_decides_after_an_unproven_refusal(monkeypatch, is_lost):
     def fetch_at_limit(receiver):
         if is_lost:
+            assert not receiver._messages.hasMoreElements()  # Classic's browser would wait forever on a closed session
+            receiver._messages = SimpleNamespace(hasMoreElements=lambda: False)
             receiver._slot.session.close()
         with refusing(receiver._context):
             fetch(receiver)
