@@ -12,13 +12,12 @@ import struct
 from dataclasses import asdict, dataclass
 
 from jmsclient.errors import MessageFormatError
+from jmsclient.history.commands import join_frames, split_frames
 from jmsclient.history.contract import ParkedMessage
-from jmsclient.history.entries import split_frames
 from jmsclient.message.envelope import read_resolver_note, replace_resolver_note
 from jmsclient.trigger.declaration.joins import SET_SOURCE
 
 MAX_TEXT_LENGTH = 500
-_FRAME_LENGTH = struct.Struct(">I")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -47,7 +46,7 @@ def with_note(envelope: bytes, source: str | None, note: ResolverNote | None) ->
     if source != SET_SOURCE:
         return replace_resolver_note(envelope, fields)
     first, *others = split_frames(envelope)
-    return b"".join(_FRAME_LENGTH.pack(len(member)) + member for member in (replace_resolver_note(first, fields), *others))
+    return join_frames([replace_resolver_note(first, fields), *others])
 
 
 def note_of(parked: ParkedMessage) -> ResolverNote | None:
