@@ -60,8 +60,8 @@ class AmqpContext:
         """
         self.reply_queues: set[str] = set()
         """The reply addresses that this connection has declared as a requester."""
-        self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
         self.negated_selectors = NegatedSelectors()
+        self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
         self.link_names = LinkNames(has_client_id=has_client_id)
         self._pending: set[SignalSafeFuture[Any]] = set()
         # The session and description of each future in `_pending` that waits for an attach.
