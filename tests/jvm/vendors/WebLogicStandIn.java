@@ -84,6 +84,11 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
         return message instanceof TextMessage text ? "" + text.getText() : "";
     }
 
+    /** Brackets a simple comparison after NOT. Unlike JMS, Classic would negate only its first operand. */
+    private static String withBrackets(String selector) {
+        return selector.replaceAll("NOT (\\w+ (= \\S+|BETWEEN \\S+ AND \\S+|IS NULL))", "NOT ($1)");
+    }
+
     private static Object proxy(Class<?> type, InvocationHandler handler) {
         return Proxy.newProxyInstance(Extensions.class.getClassLoader(), new Class<?>[] {type, Extensions.class}, handler);
     }
@@ -115,6 +120,7 @@ public class WebLogicStandIn implements javax.naming.spi.InitialContextFactory {
                     break;
                 case "createConsumer":
                     consumers.incrementAndGet();
+                    if (arguments.length > 1 && arguments[1] instanceof String selector) arguments[1] = withBrackets(selector);
                     if (deleted.contains(arguments[0].toString())) throw new InvalidDestinationException("the queue was deleted");
                     if (arguments[0].toString().contains(unreachable)) throw new JMSException("the server is unreachable");
                     if (arguments[0].toString().endsWith("!Balanced")) {  // a distributed queue binds each consumer to one member

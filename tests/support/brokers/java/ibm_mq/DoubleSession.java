@@ -198,6 +198,11 @@ public class DoubleSession {
         public void close() { handles.remove(this); }
     }
 
+    /** Brackets a simple comparison after NOT. Unlike JMS, Artemis's parser would negate only its first operand. */
+    private static String withBrackets(String selector) {
+        return selector.replaceAll("NOT (\\w+ (= \\S+|BETWEEN \\S+ AND \\S+|IS NULL))", "NOT ($1)");
+    }
+
     /** A consumer or browser. */
     private class Consumer {
         private final MQDestination source;
@@ -210,7 +215,7 @@ public class DoubleSession {
             this.source = source;
             messages = source instanceof Queue ? IbmMqDouble.queue(name(source)) : new ConcurrentLinkedDeque<>();
             try {
-                this.selector = selector == null ? null : SelectorParser.parse(selector);
+                this.selector = selector == null ? null : SelectorParser.parse(withBrackets(selector));
             } catch (FilterException error) {
                 throw IbmMqDouble.failure(2459, selector);
             }
