@@ -2,6 +2,7 @@
 
 import secrets
 import threading
+import time
 
 import pytest
 
@@ -41,13 +42,17 @@ def test_trigger_continues_after_a_job_has_outlasted_the_consumer_timeout(rabbit
         has_timeout = broker_version(rabbitmq42_url).startswith("4.3")
         with worker:
             publish(channel, "", f"{name}.wait", *earlier, "long")
-            wait_until(lambda: texts(events, "consumer_timeout") if has_timeout else "long" in runs)
+            wait_until(lambda: "long" in runs)
+            overdue = time.monotonic() + 4
+            wait_until(lambda: not has_timeout or texts(events, "consumer_timeout") or time.monotonic() > overdue)
+            publish(channel, "", name, "meanwhile")  # the broker can miss a timeout until the queue's next operation
+            wait_until(lambda: not has_timeout or texts(events, "consumer_timeout"))
             proceed.set()
             publish(channel, "", name, *later)
-            wait_until(lambda: set(runs) >= set(later))
+            wait_until(lambda: set(runs) >= {"meanwhile", *later})
             is_in_doubt = has_timeout and history is None
             wait_until(lambda: depth(channel, f"{name}.failed") == int(is_in_doubt))
-    assert sorted(runs) == sorted([*earlier, "long", *later])
+    assert sorted(runs) == sorted([*earlier, "long", "meanwhile", *later])
 
 
 def test_move_to_a_queue_that_is_already_full_refuses_every_message(rabbitmq42_url):
