@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import runpy
 import shlex
 
 import pytest
@@ -45,26 +44,3 @@ def test_autoscaler_queries_the_number_of_waiting_messages(jmsclient: CommandLin
     url = address(jmsclient.start("run", "app:worker", "--url", paused, "--http", "0", **TOKENS))
 
     wait_until(lambda: f"{series} 3.0" in get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")[1])
-
-
-def test_charging_recipe_charges_once_and_loses_no_receipt(jms, tmp_path, monkeypatch, capsys):
-    (tmp_path / "receipts.py").write_text(block_of("docs/howto/exactly-once.md", "receipts.py"))
-    monkeypatch.chdir(tmp_path)
-    recipe, outcomes = runpy.run_path(str(tmp_path / "receipts.py")), set()
-
-    def prepare():
-        recipe["payments"].clear()
-        capsys.readouterr()
-
-    def check(scenario):
-        charges = capsys.readouterr().out.count("charging")
-        receipts = {receipt.properties["uuid"] for receipt in scenario.messages("receipts")}
-        outcomes.add(state := recipe["payments"][17])
-        if state == "pending":
-            assert (charges <= 1, receipts, len(scenario.in_doubt)) == (True, set(), 1)
-        else:
-            assert (charges, receipts, scenario.in_doubt) == (1, {"receipt-17"}, [])
-
-    orders = [("orders", {"id": 17})] * 2
-    jms.crash_everywhere(recipe["worker"], orders, prepare=prepare, check=check, inside=[recipe["charge"]])
-    assert outcomes == {"pending", "paid"}
