@@ -26,7 +26,7 @@ class Command(BaseCommand):
 
     def handle(self, *args: str, **options: Any) -> None:
         command, *arguments = _without_django_options(args) or ["--help"]
-        if command in ("run", "config"):
+        if command in ("run", "config", "explain"):
             arguments.insert(0, WORKER)
         variables = _environment_variables(command)
         for name in ("JMSCLIENT_URL", "JMSCLIENT_HISTORY", "JMSCLIENT_NAMESPACE") if command == "run" else ():
@@ -53,7 +53,7 @@ def _without_django_options(arguments: tuple[str, ...]) -> list[str]:
 
 
 def _environment_variables(command: str) -> dict[str, str]:
-    if command == "config":  # it shows the sources of the settings, and must not list variables that the user never set
+    if command in ("config", "explain"):  # the worker has the project's settings, and `config` must not list further sources
         return {}
     settings = project_settings()
     history = settings.history

@@ -1,0 +1,4 @@
+"""Works out the lines of `jmsclient explain` from a trigger's settings, without I/O.
+
+`situations` chooses among the `sentences`, with the `fates` that the trigger's own decisions give. `gaps` names the rest.
+"""

@@ -1,0 +1,160 @@
+"""Works out what becomes of a message, by asking the pure functions with which the running trigger decides."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from jmsclient.cli.explanation.sentences import Fate, Mark, Outcome, Risk
+from jmsclient.destination import Topic
+from jmsclient.history.entries import Entry, State
+from jmsclient.jms.read_ahead import ReadAheadDecision
+from jmsclient.options import TRANSIENT_ERRORS, DefaultReadAhead, InDoubtPolicy, Retry
+from jmsclient.transport.contract import QueueReadAhead
+from jmsclient.trigger.decision import AskResolver, Decision, New, classify
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.pipeline.plan import _decide_read_ahead as decide_read_ahead
+
+BROKER = "the broker"
+REDELIVERY_COUNT = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """One kind of message of a trigger, with the worker's settings that affect it."""
+
+    trigger: Declaration
+    grace: float | None
+    default_read_ahead: DefaultReadAhead
+    persistent: bool = True
+
+    def read_ahead(self, queue_default: DefaultReadAhead | None = None) -> ReadAheadDecision:
+        """Return the decision on a broker whose queue has this default, or which reports none."""
+        trigger = self.trigger
+        queue = None if queue_default is None else QueueReadAhead(queue_default)
+        return decide_read_ahead(trigger, self.default_read_ahead, queue, trigger.buffers[trigger.destination], capable=True)
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether read ahead acknowledges the message on arrival, so that the broker cannot deliver it again."""
+        return not self.persistent and self.read_ahead().used
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether a history checks the message."""
+        return self.trigger.history is not None and (self.persistent or self.trigger.non_persistent != "bypass")
+
+    @property
+    def check_setting(self) -> str:
+        """The setting that would let a history check the message."""
+        return "history" if self.trigger.history is None else "non_persistent"
+
+    @property
+    def is_live_feed(self) -> bool:
+        """Whether the message comes from a topic whose subscription ends with the process."""
+        return isinstance(self.trigger.destination, Topic) and self.trigger.subscription is None
+
+    @property
+    def retry(self) -> Retry:
+        """The trigger's `retry`, or one without retries."""
+        return self.trigger.retry or Retry(0, on=TRANSIENT_ERRORS)
+
+    @property
+    def suspends(self) -> bool:
+        """Whether the last temporary error suspends the trigger."""
+        return self.trigger.on_retry_failure == "suspend"
+
+
+def after_kill(subject: Subject) -> Fate:
+    """Return the fate of a message whose worker dies during the handler."""
+    trigger = subject.trigger
+    if subject.is_live_feed:
+        return Fate((Outcome.LOST,), (Risk(Mark.LOST, "subscription"),))
+    if subject.is_taken:
+        return Fate((Outcome.LOST,), (Risk(Mark.LOST, "readAheadAllowed"),))
+    if not subject.is_checked:
+        return unchecked_redelivery(subject).or_else(runs_again(subject.check_setting), BROKER)
+    if not trigger.durable:
+        return decided(subject, classify_redelivery(subject, None), "history")
+    setting = "the handler's transaction" if trigger.same_transaction else "abandoned"
+    after_lease = decided(subject, classify_redelivery(subject, Entry(state=State.PROCESSING)), setting)
+    if trigger.doubts_running_copies:
+        return in_doubt(subject).or_else(after_lease, "whether its lease has ended")
+    return after_lease
+
+
+def after_failure(subject: Subject, *, calls_handler: bool = True) -> Fate:
+    """Return the fate of a message that has failed and gets no retry."""
+    trigger = subject.trigger
+    if trigger.on_error != "redeliver":
+        return by_policy(trigger.on_error, "on_error")
+    if subject.is_taken:
+        return by_policy("park" if trigger.durable else "dead_letter", "on_error")
+    fate = by_policy("redeliver", "on_error")
+    if not subject.is_checked and trigger.resolver is not None:
+        fate = unchecked_redelivery(subject)
+    elif not subject.is_checked and trigger.policy != "run":
+        fate = unchecked_redelivery(subject).or_else(fate, BROKER)
+    return Fate(fate.outcomes, (*fate.risks, Risk(Mark.TWICE, "on_error")), fate.depends_on) if calls_handler else fate
+
+
+def set_aside(subject: Subject) -> Fate:
+    """Return the fate of a message whose call has timed out or raised `InDoubtError`."""
+    policy = subject.trigger.policy
+    if policy in ("run", "redeliver"):
+        policy = "park" if subject.trigger.durable else "dead_letter"
+    return by_policy(policy, "in_doubt")
+
+
+def in_doubt(subject: Subject) -> Fate:
+    """Return the fate of an In Doubt message that no resolver decides."""
+    policy = subject.trigger.policy
+    if policy == "redeliver" and subject.is_taken:
+        policy = "park" if subject.trigger.durable else "dead_letter"
+    return by_policy(policy, "in_doubt")
+
+
+def classify_redelivery(subject: Subject, entry: Entry | None, *, cautious: bool = False) -> Decision:
+    """Return the trigger's decision on a redelivery that the broker has counted."""
+    trigger = subject.trigger
+    return classify(
+        REDELIVERY_COUNT,
+        entry,
+        has_history=subject.is_checked,
+        has_resolver=trigger.resolver is not None,
+        cautious=cautious,
+        retry_abandoned=trigger.runs_abandoned,
+    )
+
+
+def unchecked_redelivery(subject: Subject) -> Fate:
+    """Return the fate of a redelivery that only its delivery count reveals."""
+    return decided(subject, classify_redelivery(subject, None), subject.check_setting)
+
+
+def decided(subject: Subject, decision: Decision, setting: str) -> Fate:
+    """Return the fate of a message that may have run. `setting` is the reason if the decision is New."""
+    if isinstance(decision, New):
+        return runs_again(setting)
+    if isinstance(decision, AskResolver):
+        return Fate((Outcome.RESOLVED,), (Risk(Mark.TWICE, "resolver"), *in_doubt(subject).risks))
+    return in_doubt(subject)
+
+
+def runs_again(setting: str) -> Fate:
+    """Return the fate of a message that runs again because of this setting."""
+    return by_policy("run", setting)
+
+
+def by_policy(policy: InDoubtPolicy, setting: str) -> Fate:
+    """Return the fate that a value of `in_doubt`, `on_error` or `on_max_deliveries` gives."""
+    match policy:
+        case "park":
+            return Fate((Outcome.PARKED,))
+        case "dead_letter":
+            return Fate((Outcome.DEAD_LETTERED,))
+        case "acknowledge":
+            return Fate((Outcome.DROPPED,), (Risk(Mark.LOST, setting),))
+        case "run":
+            return Fate((Outcome.RUNS_AGAIN,), (Risk(Mark.TWICE, setting),))
+        case "redeliver":  # at its own delivery limit, a broker without a dead letter queue deletes the message
+            return Fate((Outcome.KEEPS_RETURNING,), (Risk(Mark.LOST, setting), Risk(Mark.BLOCKS, setting)), BROKER)

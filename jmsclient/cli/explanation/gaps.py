@@ -1,0 +1,53 @@
+"""Names the kinds of trigger and the settings whose effects `jmsclient explain` does not describe."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from jmsclient.cli.explanation.fates import Subject
+from jmsclient.destination import Persistence, Topic
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.worker.trigger_tables import DEFAULT_DEAD_LETTER_QUEUES
+
+ALWAYS = "the broker's own limits and failures"
+EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
+
+
+def uncovered_kind(trigger: Declaration) -> str | None:
+    """Name the trigger's kind if it has rules of its own, so that no line applies."""
+    if trigger.join is not None:
+        return "joins"
+    if trigger.destination.offset is not None:
+        return "streams"
+    error_queues = DEFAULT_DEAD_LETTER_QUEUES if trigger.error_destination is None else (trigger.error_destination,)
+    if trigger.destination.address in (queue.address for queue in error_queues):
+        return "a trigger on its own dead letter queue"
+    return None
+
+
+def uncovered_settings(subject: Subject) -> Iterator[str]:
+    """Name each setting that can change what the lines say, and how."""
+    trigger = subject.trigger
+    options = trigger.options
+    own_middleware = [type(layer).__name__ for layer in trigger.middleware if not type(layer).__module__.startswith("jmsclient.")]
+    has_redeliveries = "redeliver" in (trigger.on_error, trigger.in_doubt)
+    gaps = {
+        "enabled=False, so nothing runs until you enable the trigger": not trigger.enabled,
+        f"middleware ({', '.join(own_middleware)}), which can hide or replace errors": own_middleware,
+        "messages without a uuid or message id, which the history cannot check": trigger.history is not None
+        and trigger.id_from is None,
+        "failed commits and database conflicts, which can run the handler again": trigger.transacted or trigger.same_transaction,
+        "sends and failures of on_duplicate": trigger.on_duplicate is not None,
+        "errors of the body_check function": callable(options.body_check),
+        "max_deliveries=1, which prevents the reruns above after a redelivery": trigger.max_deliveries == 1,
+        "max_run_time, after which a running call counts as killed": options.max_run_time is not None,
+        "monitor_tries, after which only you can resume the trigger": options.monitor_tries is not None,
+        "rate_limit, which delays retries and stops": trigger.rate_limit is not None,
+        "adopt, which can delete the subscription's messages if its settings differ": trigger.adopt is not None,
+        "an error_destination that is a topic": isinstance(trigger.error_destination, Topic),
+        '"redeliver" on a topic without a subscription, which some brokers cannot do': subject.is_live_feed and has_redeliveries,
+        "the order within a batch after a kill or a partial failure": trigger.batch > 1 and trigger.serial,
+        "persistence=NON, with which read ahead can lose persistent messages too": subject.read_ahead().used
+        and trigger.destination.persistence is Persistence.NON,
+    }
+    return (gap for gap, applies in gaps.items() if applies)

@@ -1,0 +1,221 @@
+"""Every sentence that `jmsclient explain` can say about a trigger, and the outcome that it promises.
+
+The tests provoke each sentence on a running worker and compare the outcome, so a new sentence needs a provocation too.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto, unique
+from typing import NamedTuple
+
+
+class Mark(StrEnum):
+    """What can go wrong in a situation."""
+
+    LOST = "LOST"
+    TWICE = "TWICE"
+    BLOCKS = "BLOCKS"
+
+
+class Risk(NamedTuple):
+    """A mark, and the setting that decides about it."""
+
+    mark: Mark
+    setting: str
+
+
+class Outcome(Enum):
+    """What a running worker can be seen to do."""
+
+    RUNS = auto()
+    RUNS_AGAIN = auto()
+    SKIPPED = auto()
+    ANSWERED = auto()
+    RESOLVED = auto()
+    PARKED = auto()
+    DEAD_LETTERED = auto()
+    DROPPED = auto()
+    LOST = auto()
+    KEEPS_RETURNING = auto()
+    WAITS = auto()
+    PAUSES = auto()
+    SHARED = auto()
+    """Other messages than the one that caused the situation have its outcome too."""
+    SENT_ONCE = auto()
+    SENT_TWICE = auto()
+    UNSENT = auto()
+    IN_ORDER = auto()
+    OVERTAKEN = auto()
+    KEPT = auto()
+    """The broker keeps a buffered message."""
+
+
+PHRASES = {
+    Outcome.RUNS_AGAIN: "runs again",
+    Outcome.SKIPPED: "is skipped",
+    Outcome.RESOLVED: "goes to the resolver",
+    Outcome.PARKED: "is parked",
+    Outcome.DEAD_LETTERED: "goes to {error_queue}",
+    Outcome.DROPPED: "is dropped",
+    Outcome.LOST: "is lost",
+    Outcome.KEEPS_RETURNING: "keeps returning until the broker or max_deliveries removes it, perhaps never",
+}
+"""The words for `{fate}`, for each outcome that a sentence can leave open."""
+
+
+@unique
+class Sentence(Enum):
+    """A text, and its possible outcomes. A text with `{fate}` gets its outcomes from a `Fate` instead."""
+
+    def __init__(self, template: str, *outcomes: Outcome) -> None:
+        self.template = template
+        self.outcomes = outcomes
+
+    REPEAT_UNCHECKED = "No history checks {message}, so it runs again.", Outcome.RUNS_AGAIN
+    REPEAT_SKIPPED = "For {duration}, workers that share the history skip a message with the same {key}.", Outcome.SKIPPED
+    REPEAT_ANSWERED = "They call {on_duplicate} instead.", Outcome.ANSWERED
+    REPEAT_CHANGED = "With another body, {message} {fate}."
+    REPEAT_WHILE_RUNNING = "If the first one is still running, {message} {fate}."
+    REPEAT_WITHOUT_UUID = "Without a uuid, it runs again.", Outcome.RUNS_AGAIN
+    REPEAT_ELSEWHERE = "After a restart or in another process, it runs again.", Outcome.RUNS_AGAIN
+
+    KILLED = "{message} {fate}."
+    KILLED_IN_TRANSACTION = "Its SQL is rolled back, but its other effects stay.", Outcome.RUNS_AGAIN
+    KILLED_IN_GROUP = "That can affect {count} messages per handler.", Outcome.SHARED
+    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.RUNS
+
+    RESOLVER_NEW = "NEW runs the message, even if a request of an earlier run is only late.", Outcome.RUNS_AGAIN
+    RESOLVER_DUPLICATE = "DUPLICATE skips it.", Outcome.SKIPPED
+    RESOLVER_UNSURE = "Otherwise {message} {fate}."
+    RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Outcome.PAUSES
+
+    RETRIED = "After {errors}, the whole handler runs again, up to {times} in about {duration}.", Outcome.RUNS_AGAIN
+    EXHAUSTED = "Then, or after other errors, {message} {fate}."
+    EXHAUSTED_BY_ANY = "Then {message} {fate}."
+    EXHAUSTED_PAUSES = (
+        "Then the trigger pauses until {resumption}, and tries again, so one message that always fails holds up all others.",
+        Outcome.PAUSES,
+    )
+    ERROR_PAUSES = (
+        "After {errors}, the trigger pauses until {resumption}, and tries again, "
+        "so one message that always fails holds up all others.",
+        Outcome.PAUSES,
+    )
+    OTHER_ERROR = "After other errors, {message} {fate}."
+    NOT_RETRIED = "Without a retry, {message} {fate}."
+    BATCH_FAILS = "An error fails the whole batch.", Outcome.SHARED
+    BATCH_SPLITS = "A failed batch is rolled back, and each of its messages first runs again alone.", Outcome.RUNS_AGAIN
+    DOUBT_REPORTED = "After InDoubtError, {message} {fate}."
+    FAILURES_PAUSE = "After {count} in a row, the trigger pauses until {resumption}.", Outcome.PAUSES
+
+    HANG_UNLIMITED = "The call has no time limit, so its message waits for ever.", Outcome.WAITS
+    HANG_ABANDONED = "After {duration}, {message} {fate}, but the call keeps running."
+    HANG_CANCELLED = "After {duration}, the call is cancelled, and {message} {fate}."
+    HANG_RETRIED = "After {duration}, the call is cancelled, and treated like the errors that are tried again.", Outcome.RUNS_AGAIN
+    HANG_ON_THREAD = "If the call waits for a thread, which keeps running, {message} {fate}."
+    HANG_PAUSES = "A call that keeps running also pauses the trigger until {resumption}.", Outcome.PAUSES
+    HANG_LOCKS = "Until the call ends, its database locks can stop other work.", Outcome.WAITS
+    HANG_SPLITS = "If a batch hangs, each of its messages first runs again alone.", Outcome.RUNS_AGAIN
+
+    INVALID = "Instead of running, {message} {fate}."
+    INVALID_RETRIED = "The handler is not called, but retry covers this error. Afterwards {message} {fate}."
+    INVALID_PAUSES = "The handler is not called, but retry covers this error, so the trigger pauses.", Outcome.PAUSES
+    INVALID_KEY = "A message without {key} goes to {error_queue}.", Outcome.DEAD_LETTERED
+    OVER_LIMIT = "After {count} deliveries, {message} {fate} instead of running again."
+
+    OUTAGE_WAITS = "Messages wait until it is back.", Outcome.WAITS
+    OUTAGE_UNCHECKED = "{message} runs unchecked, even if it is a repeat.", Outcome.RUNS_AGAIN
+    OUTAGE_DOUBTED = "Even if it is new, {message} {fate}."
+    LOSS_PARKED = "Parked messages are lost.", Outcome.LOST
+    LOSS_OUTBOX = "So are the outbox's unsent messages.", Outcome.UNSENT
+    LOSS_REPEAT = "Repeats run again.", Outcome.RUNS_AGAIN
+    LOSS_REDELIVERY = "On a redelivery, {message} {fate}."
+
+    STOP_RUNNING = "Running handlers get {duration}, then count as killed."
+    STOP_BUFFERED = "Buffered messages run or return to the broker.", Outcome.KEPT, Outcome.RUNS
+    STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.RUNS
+    STOP_UNSUBSCRIBED = "Buffered messages can be lost.", Outcome.LOST, Outcome.RUNS
+    STOP_DELIVERS_ALL = "Messages that were read ahead all run first, however long that takes.", Outcome.RUNS
+    STOP_CUTS_SHORT = "Messages that were read ahead are lost unless they run in that time.", Outcome.LOST
+    STOP_DISCARDS = "Messages that were read ahead are discarded.", Outcome.LOST
+
+    SENT_AGAIN = "They leave after the handler returns, so a rerun after a kill can repeat them.", Outcome.SENT_TWICE
+    SENT_PERHAPS = (
+        "They leave after the handler returns, so a kill can lose them, and a rerun repeats them.",
+        Outcome.UNSENT,
+    )
+    SENT_IN_TRANSACTION = (
+        "They are committed together with the acknowledgement, which needs transactions (depends on the broker).",
+        Outcome.SENT_ONCE,
+    )
+    SENT_FROM_OUTBOX = (
+        "They are stored when the handler returns, and then sent. A kill can send one twice, with the same uuid.",
+        Outcome.SENT_TWICE,
+    )
+    SENT_FROM_MEMORY = "They are stored in memory, so a kill loses the unsent ones.", Outcome.UNSENT
+    NEVER_SENT = "If a killed message does not run again, its messages are never sent.", Outcome.UNSENT
+
+    ORDER_NONE = "Messages can overtake each other.", Outcome.OVERTAKEN
+    ORDER_SERIAL = "One process keeps the order.", Outcome.IN_ORDER
+    ORDER_KEYED = "One process keeps the order for each {order_key}.", Outcome.IN_ORDER
+    ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Outcome.OVERTAKEN
+    ORDER_REPLICAS = (
+        "Several processes keep it only with an exclusive queue, a single active consumer or JMSXGroupID (depends on the broker).",
+        Outcome.IN_ORDER,
+        Outcome.OVERTAKEN,
+    )
+    ORDER_NO_REPLICAS = "Several processes keep no order.", Outcome.OVERTAKEN
+
+    TOPIC_MISSED = "The trigger never gets the messages that are published meanwhile.", Outcome.LOST
+    TOPIC_KEPT = "The subscription {subscription} keeps the messages.", Outcome.KEPT
+    TOPIC_NOT_YET = "Those published before the worker's first start are lost.", Outcome.LOST
+    TOPIC_COPIES = "Each running process gets its own copy of {message}, and runs it.", Outcome.RUNS_AGAIN
+
+    READ_AHEAD_ON = (
+        "On, unless the queue forbids it (depends on the broker). A kill loses up to {count} buffered non-persistent messages.",
+        Outcome.LOST,
+    )
+    READ_AHEAD_BY_QUEUE = (
+        "Off, unless an IBM MQ or embedded queue turns it on (depends on the broker). Then a kill loses non-persistent messages.",
+        Outcome.KEPT,
+        Outcome.LOST,
+    )
+    READ_AHEAD_OFF = "Off.", Outcome.KEPT
+    READ_AHEAD_NEEDS_OPT_IN = 'Off, because a trigger with a history also needs non_persistent="read_ahead".', Outcome.KEPT
+    READ_AHEAD_REFUSED = "Off, because {refusal}.", Outcome.KEPT
+
+
+@dataclass(frozen=True, slots=True)
+class Fate:
+    """What becomes of a message. With several outcomes, `depends_on` names what chooses among them."""
+
+    outcomes: tuple[Outcome, ...]
+    risks: tuple[Risk, ...] = ()
+    depends_on: str = ""
+
+    def or_else(self, other: Fate, depends_on: str) -> Fate:
+        """Return the fate of a message that has either this fate or the other one."""
+        outcomes = tuple(dict.fromkeys(self.outcomes + other.outcomes))
+        return Fate(outcomes, self.risks + other.risks, depends_on if len(outcomes) > 1 else "")
+
+    @property
+    def template(self) -> str:
+        """The words for `{fate}`."""
+        phrases = ", or ".join(PHRASES[outcome] for outcome in self.outcomes)
+        return f"{phrases} (depends on {self.depends_on})" if self.depends_on else phrases
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """A sentence about one trigger, with the numbers that it quotes."""
+
+    sentence: Sentence
+    fate: Fate
+    count: int = 0
+    seconds: float = 0.0
+
+
+def say(sentence: Sentence, *risks: Risk, count: int = 0, seconds: float = 0.0) -> Statement:
+    """Return the statement of a sentence that has its own outcomes."""
+    return Statement(sentence, Fate(sentence.outcomes, risks), count, seconds)
