@@ -6,7 +6,7 @@ This module is pure logic, so callers pass in the source of random numbers. `jms
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
@@ -95,6 +95,8 @@ class FailoverUrls:
 
     endpoints: tuple[Endpoint, ...]
     policy: ReconnectPolicy | None
+    is_abandoned: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
+    """Returns whether the caller is stopping, so that a failed first connection is not worth another attempt."""
 
     @property
     def clock(self) -> Clock:

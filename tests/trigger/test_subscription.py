@@ -1,6 +1,7 @@
 """Triggers on durable subscriptions, on the embedded broker."""
 
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
@@ -16,7 +17,8 @@ from jmsclient.testing.scripted import ScriptedBackend
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.registry import find_backend
 from jmsclient.trigger.subscription import log_subscriptions
-from tests.support.waiting import wait_until
+from jmsclient.worker.health import Health
+from tests.support.waiting import TIMEOUT, wait_until
 
 ORDERS, PAYMENTS = "topic:///orders", "topic:///payments"
 
@@ -206,8 +208,10 @@ def test_broker_without_durable_subscriptions_is_refused():
         service([], worker=Worker(backend.url), subscription="billing").start()
 
 
-@pytest.mark.parametrize("transacted", [False, True])
-def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkeypatch, transacted):
+@pytest.fixture
+def failures(monkeypatch):
+    """Give each subscription a connection of its own, and return a list of the errors with which such connections fail."""
+
     def connect_unshared(backend, endpoint, listener, *, deadline):
         if endpoint.client_id is not None and failures:
             raise failures.pop()
@@ -215,21 +219,46 @@ def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, monkey
         transport.capabilities = replace(transport.capabilities, shared_subscriptions=False)
         return transport
 
-    url, handled, failures = f"embedded:?store={tmp_path / 'store.db'}", [], [ConnectionLostError("cut")]
+    failures = []
     connect_embedded = (backend_class := type(find_backend("embedded"))).connect
     monkeypatch.setattr(backend_class, "connect", connect_unshared)
+    return failures
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, failures, transacted):
+    url, handled = f"embedded:?store={tmp_path / 'store.db'}", []
+    failures += [ConnectionLostError("cut"), RequestTimeoutError("slow")]
     with connect(url) as connection, service(handled, worker=Worker(url), subscription="billing", transacted=transacted):
+        assert not failures
         connection.send(ORDERS, "1")
         wait_until(lambda: handled == ["1"])
-    assert not failures
-    monkeypatch.setattr("jmsclient.transport.reconnect.standby.BRIEF_LOSS_TIMEOUT", 0)
-    for error in (ConnectionLostError, RequestTimeoutError):  # a longer outage continues in the background
-        handled.clear()
-        failures += [error("still down")] * 1000
-        with connect(url) as connection, service(handled, worker=Worker(url), subscription="billing", transacted=transacted):
-            connection.send(ORDERS, "2")
+
+
+@pytest.mark.parametrize("error", [ConnectionLostError, RequestTimeoutError])
+def test_start_raises_if_its_subscription_cannot_be_created(failures, monkeypatch, error):
+    monkeypatch.setattr("jmsclient.trigger.lane.OPEN_TIMEOUT", 0.01)
+    failures += [error("still down")] * 100
+    worker = service([], worker=Worker("embedded:"), subscription="billing")
+    with pytest.raises(error, match="still down"):
+        worker.start()
+    assert not worker.running
+
+
+def test_worker_is_not_ready_before_its_subscription_exists_and_a_stop_ends_the_attempts(failures, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.lane.OPEN_TIMEOUT", 3600)
+    failures += [ConnectionLostError("still down")] * 10_000
+    worker = service([], worker=Worker("embedded:"), subscription="billing")
+    with ThreadPoolExecutor(1) as threads:
+        run = threads.submit(worker.run)
+        try:
+            wait_until(lambda: len(failures) < 9_999)
+            assert Health(worker).readiness() == "starting"
+            worker.request_stop()
+            assert run.result(TIMEOUT).clean
+        finally:
             failures.clear()
-            wait_until(lambda: handled == ["2"])
+            worker.request_stop()
 
 
 def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tmp_path, monkeypatch):
