@@ -4,6 +4,7 @@ import pytest
 
 from jmsclient import Queue, Topic
 from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.selector.negation import bracket_negations
 from jmsclient.transport.artemis_queues import check_selectors
 from jmsclient.transport.contract import NotAQueueError, ReceiverSpec
@@ -62,5 +63,34 @@ def test_stored_selector_keeps_its_text_and_warns_once(caplog, destination, kind
 def test_requeue_does_not_trust_a_filter_that_artemis_misreads():
     message = PlainContent(kind=MessageKind.TEXT, body="tea", properties={"a": 2})
     check_selectors(Queue("t::q"), ["NOT (a = 1)"], [message])
-    with pytest.raises(NotAQueueError):
+    with pytest.raises(NotAQueueError, match="applies NOT only to the next value of 'NOT a = 1'"):
         check_selectors(Queue("t::q"), ["NOT a = 1"], [message])
+
+
+def moved_from(address, queue, routing_type):
+    return {"_AMQ_ORIG_ADDRESS": address, "_AMQ_ORIG_QUEUE": queue, "_AMQ_ORIG_ROUTING_TYPE": routing_type}
+
+
+def failed_in(address, subscription=None):
+    return DeadLetterRecord(original_destination=address, subscription=subscription).properties()
+
+
+@pytest.mark.parametrize(
+    ("record", "source", "other"),
+    [
+        (moved_from("t", "q", 0), "t::q", "t::r"),
+        (moved_from("t", "q", 0), "q", "t"),
+        (moved_from("q", "q", 1), "q", "r"),
+        (failed_in("queue:///q"), "q", "t::r"),
+        (failed_in("topic:///t::q"), "t::q", "t::r"),
+        (failed_in("topic:///t", "billing"), "t::billing-0123abcd:global", "u::billing-0123abcd:global"),
+        (failed_in("topic:///t", "eu.billing"), r"t::shop.eu\.billing", "t::shop.eu.billing:global"),
+    ],
+)
+def test_dead_letter_returns_only_to_its_own_queue_despite_a_bare_negation(record, source, other):
+    letter = PlainContent(kind=MessageKind.TEXT, body="tea", properties={"a": 2, **record})
+    check_selectors(Queue(source), ["NOT a = 1"], [letter])
+    with pytest.raises(NotAQueueError, match="NOT"):
+        check_selectors(Queue(other), ["NOT a = 1"], [letter])
+    with pytest.raises(NotAQueueError):  # the queue was created again, with another filter
+        check_selectors(Queue(source), ["NOT a = 2"], [letter])

@@ -4,13 +4,15 @@ import json
 import secrets
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
-from jmsclient import InvalidDestinationError, Queue, connect
+from jmsclient import AcknowledgeMode, InvalidDestinationError, Queue, Worker, connect
 from jmsclient.message import MessageKind, PlainContent
 from tests.support.brokers.artemis import VISITOR
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, QPID_JMS_CLIENT, fetch, jvm_url
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600), pytest.mark.rule("IF-26")]
 QUEUE, SUBSCRIPTION, ON_FIRST_USE = {"routing-type": "ANYCAST"}, {"routing-type": "MULTICAST"}, {"auto-created": True}
@@ -24,6 +26,7 @@ CASES = {  # whether the message is stored, and the settings of the target and o
     "automatic queue beside a subscription": (True, QUEUE | ON_FIRST_USE, SUBSCRIPTION),
     "missing queue": (True, None, None),
 }
+BARE_NEGATION = "NOT cancelled = TRUE"
 SEND = """
 import sys, jmsclient
 with jmsclient.connect(sys.argv[1], request_timeout=120) as connection:
@@ -102,6 +105,47 @@ def test_without_the_check_of_addresses_a_requeue_still_checks_the_filter(artemi
             connection._core.transport.check_queue(
                 Queue(f"old::{address.target}"), [PlainContent(kind=MessageKind.MESSAGE, body=None)], None
             )
+
+
+def let_worker_dead_letter(url, name, errors, send):
+    worker = Worker(url, history=None)
+
+    @worker.trigger(f"topic:///{name}", subscription=f"{name}.billing", selector=BARE_NEGATION, error_destination=errors)
+    def fail(body: str):
+        raise KeyError(body)
+
+    with worker:
+        return send(lambda: None)
+
+
+def let_broker_dead_letter(url, name, errors, send):
+    with connect(url, client_id=name) as connection:
+        session = connection.create_session(AcknowledgeMode.TRANSACTED)
+        consumer = session.create_durable_consumer(f"topic:///{name}", "billing", selector=BARE_NEGATION)
+        return send(lambda: consumer.receive(0.1) and session.rollback())
+
+
+@pytest.mark.parametrize("dead_letter", [let_worker_dead_letter, let_broker_dead_letter])
+def test_dead_letter_returns_to_its_own_subscription_despite_a_bare_negation(artemis, dead_letter):
+    name, by_worker = f"a{secrets.token_hex(4)}", dead_letter is let_worker_dead_letter
+    errors = f"{name}-errors" if by_worker else "DLQ"
+
+    def send(reject):
+        connection.send(f"topic:///{name}", "order", properties={"cancelled": False, "run": name})
+        browser = connection.create_session().create_browser(errors, selector=f"run = '{name}'")
+        return wait_until(lambda: reject() or list(browser))
+
+    with connect(artemis.url) as connection:
+        [letter] = dead_letter(artemis.url, name, errors, send)
+        list_queues = partial(connection.administration._control.list_all, "listQueues", "address", name)
+        retry = ("-m", "jmsclient", "dead-letters", "retry", letter.message_id, "--url", artemis.url, "--queue", errors)
+        other = Address(connection, SUBSCRIPTION | {"filter-string": BARE_NEGATION}, None)
+        refused = python(*retry, "--assume-ours", "--to", other.full_name)
+        assert (refused.returncode, "applies NOT only" in refused.stdout + refused.stderr) == (1, True)
+        target = ("--to", f"{name}::{list_queues()[0]['name']}") if by_worker else ()
+        done = python(*retry, "--assume-ours", *target)
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert [queue["messageCount"] for queue in list_queues()] == ["1"]
 
 
 @pytest.mark.parametrize("selector", ["x IS NULL", "x = 1"])
