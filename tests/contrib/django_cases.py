@@ -6,6 +6,7 @@ import json
 import os
 import shlex
 from functools import partial
+from queue import SimpleQueue
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -15,7 +16,7 @@ from django.core.management import CommandError, call_command
 from django.db import connection, connections, transaction
 from shop.models import Invoice, Order
 
-from jmsclient import ConfigurationError, Delivery, Middleware, TransientError
+from jmsclient import ConfigurationError, Delivery, Middleware, TransientError, connect
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, outbox
 from jmsclient.history import HistoryTransaction
 from jmsclient.trigger.policies.in_doubt_text import instructions
@@ -203,6 +204,37 @@ def test_stale_connection_is_replaced(jms, worker):
     for _ in range(5):
         jms.send("in", "1")
     assert (jms.dead_letters, Order.objects.count()) == ([], 5)
+
+
+def test_atomic_handler_needs_no_ping_to_replace_a_connection_that_the_server_has_ended(settings, monkeypatch, caplog):
+    settings.JMSCLIENT = {"URL": "embedded:unpinged", "RELAY": False}
+    worker, sessions, pings = DjangoWorker(discover=False), SimpleQueue(), []
+    query, end = {
+        "postgresql": ("SELECT pg_backend_pid()", "SELECT pg_terminate_backend({}, 30000)"),
+        "mysql": ("SELECT CONNECTION_ID()", "KILL {}"),
+        "sqlite": ("SELECT 1", "SELECT {}"),
+    }[connection.vendor]
+    is_usable = (wrapper := type(connections["default"])).is_usable
+    monkeypatch.setattr(wrapper, "is_usable", lambda self: pings.append(self) or is_usable(self))
+
+    @worker.trigger("in")
+    def handle(cents: str, atomic: HistoryTransaction):
+        Order.objects.create(cents=cents)
+        with connection.cursor() as cursor:
+            cursor.execute(query)
+            transaction.on_commit(partial(sessions.put, cursor.fetchone()[0]))
+
+    def book():
+        broker.send("in", "1")
+        return sessions.get(timeout=30)
+
+    with connect("embedded:unpinged") as broker, worker:
+        session = book()
+        assert (book(), pings) == (session, [])
+        execute(end.format(session))
+        book()
+    assert Order.objects.count() == 3
+    assert [record.getMessage() for record in caplog.records if record.name == "jmsclient.trigger"] == []
 
 
 def test_async_handlers_use_the_orm(jms, worker):

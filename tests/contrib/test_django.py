@@ -108,10 +108,11 @@ def test_django_cases_and_example_tests_pass(request, database):
 
 
 @pytest.mark.real
-def test_dropped_connection_cases_pass(postgresql, monkeypatch):
+@pytest.mark.parametrize("cases", ["django_dropped_connections.py", "django_pool.py"])
+def test_dropped_connection_cases_pass(postgresql, monkeypatch, cases):
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parents[1]))
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
-    run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name("django_dropped_connections.py"))
+    run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name(cases))
 
 
 def test_manage_py_migrates_and_runs_worker_processes():

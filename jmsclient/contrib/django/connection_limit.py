@@ -6,6 +6,7 @@ import logging
 import random
 import threading
 from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from typing import Any
 
@@ -44,15 +45,19 @@ class CallConnections:
     """The database connections of one async handler call.
 
     The call takes one slot of the `ConnectionLimit` for all of its databases, so that two calls cannot deadlock over slots.
+    `pings` is entered on the call's ORM thread, and checks the connections that it takes from a pool.
     """
 
-    def __init__(self, limit: ConnectionLimit) -> None:
+    def __init__(self, limit: ConnectionLimit, pings: AbstractContextManager[None]) -> None:
         self._limit = limit
+        self._pings = pings
+        self._installed = ExitStack()
         self._has_slot = False
         self._ended = threading.Event()
 
     def install(self) -> None:
         """Make this thread's connection attempts wait for a free connection instead of failing. Call this on the ORM thread."""
+        self._installed.enter_context(self._pings)
         for connection in db.connections.all():
             connection.get_new_connection = partial(self._connect, connection, connection.get_new_connection)
 
@@ -65,6 +70,7 @@ class CallConnections:
         try:
             db.connections.close_all()
         finally:
+            self._installed.close()
             for connection in db.connections.all():
                 vars(connection).pop("get_new_connection", None)
             if self._has_slot:

@@ -37,7 +37,7 @@ class DjangoWorker(Worker):
     def __init__(self, *, discover: bool = True) -> None:
         self._project_settings = settings = project_settings()
         self._has_outbox = connection_for(settings.database).vendor in VENDORS
-        self._connections = ConnectionMiddleware()
+        self._connections = ConnectionMiddleware(self._unpinged_alias)
         super().__init__(
             settings.url,
             name=settings.namespace,
@@ -48,6 +48,17 @@ class DjangoWorker(Worker):
         )
         for router in _discover_routers() if discover else ():
             self.include(router)
+
+    def _unpinged_alias(self, trigger: str) -> str | None:
+        """Return the database of an atomic trigger, whose transaction replaces a stale connection as it begins.
+
+        The ping is still needed if the project's code may query first: in middleware, or while a batch's bodies are converted.
+        """
+        if (running := self.triggers.get(trigger)) is None:  # the worker is starting
+            return None
+        declaration = running.declaration
+        begins_first = declaration.batch == 1 and len(declaration.middleware) == 1 and declaration.same_transaction
+        return history_alias(declaration.history.display_url) if begins_first and declaration.history is not None else None
 
     def _relays_outbox(self) -> bool:
         # Under the `jms` fixture the worker always relays, because a test has no separate relay process.

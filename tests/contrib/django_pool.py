@@ -1,0 +1,145 @@
+"""Tests Django's pool on PostgreSQL. `test_django.py` runs these tests in a separate pytest process."""
+
+import os
+from contextlib import ExitStack
+from uuid import uuid4
+
+import psycopg
+import pytest
+from django.db import connection
+from shop.models import Order
+
+from jmsclient import Middleware, connect
+from jmsclient.contrib.django import DjangoWorker, connections
+from jmsclient.history import HistoryTransaction
+from tests.support.servers.firewall import Firewall
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.django_db(transaction=True)
+SIZE = 10
+
+
+@pytest.fixture
+def firewall():
+    with Firewall(f"postgresql://{os.environ['PGHOST']}:{os.environ['PGPORT']}") as firewall:
+        yield firewall
+
+
+@pytest.fixture
+def pool(firewall):
+    """Yield a full pool that exists before the worker starts. Only its own connections pass the firewall."""
+    with pytest.MonkeyPatch.context() as patch:
+        connection.close()
+        patch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+        patch.setitem(connection.settings_dict, "OPTIONS", {"pool": {"min_size": SIZE}})
+        connection.pool.kwargs.update(port=firewall.port, application_name="pool")
+        connection.pool.open(wait=True)
+        yield connection.pool
+        connection.close()
+        connection.close_pool()
+
+
+class Shop:
+    """Runs a worker without the `jms` fixture, whose substitute for the history would make an atomic handler ping."""
+
+    def __init__(self, url, cleanup):
+        self._cleanup = cleanup
+        self._broker = cleanup.enter_context(connect(url))
+        self._worker = DjangoWorker(discover=False)
+        self._sent = 0
+
+    def start(self, handler, **settings):
+        self._worker.trigger("in", name="in", **settings)(handler)
+        self._cleanup.enter_context(self._worker)
+        self.order(1)
+
+    def order(self, count):
+        """Send orders, and wait until the worker has completed or dead-lettered them."""
+        for _ in range(count):
+            self._broker.send("in", "5")
+        self._sent += count
+        counters = self._worker.triggers["in"].pipeline.counters
+        wait_until(lambda: counters.completed + counters.dead_lettered >= self._sent)
+
+    def assert_further_orders_are_booked(self):
+        self.order(SIZE)
+        with psycopg.connect(dbname=connection.settings_dict["NAME"]) as database:
+            assert database.execute("SELECT count(*) FROM shop_order").fetchone() == (self._sent,)
+
+
+@pytest.fixture
+def shop(pool, settings):
+    settings.JMSCLIENT = {"URL": f"embedded:{uuid4().hex}", "RELAY": False}
+    with ExitStack() as cleanup:
+        yield Shop(settings.JMSCLIENT["URL"], cleanup)
+
+
+def end_connections():
+    """End the pool's connections on the server, as a restart does."""
+    with psycopg.connect(autocommit=True) as admin:
+        admin.execute("SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE application_name = 'pool'")
+
+
+def plain(cents: str):
+    Order.objects.create(cents=cents)
+
+
+async def awaited(cents: str):
+    await Order.objects.acreate(cents=cents)
+
+
+def atomic(cents: str, _: HistoryTransaction):
+    Order.objects.create(cents=cents)
+
+
+@pytest.mark.parametrize("can_drain", [True, False], ids=["current pool", "pool before 3.3"])
+@pytest.mark.parametrize("handler", [plain, awaited, atomic])
+def test_restart_fails_no_message(shop, pool, handler, can_drain, monkeypatch):
+    if not can_drain:
+        monkeypatch.delattr(type(pool), "drain")
+    shop.start(handler)
+    end_connections()
+    shop.assert_further_orders_are_booked()
+
+
+@pytest.mark.parametrize("handler", [plain, awaited])
+def test_silent_connections_fail_no_message(shop, firewall, handler, monkeypatch):
+    monkeypatch.setattr(connections, "PING_TIMEOUT", 1.0)
+    shop.start(handler)
+    firewall.drop_connections()
+    shop.assert_further_orders_are_booked()
+
+
+def test_middleware_of_an_atomic_handler_gets_a_working_connection(shop):
+    class Counting(Middleware):
+        def around_handler(self, call):
+            Order.objects.count()
+            return ExitStack()
+
+    shop.start(atomic, middleware=[Counting()])
+    end_connections()
+    shop.assert_further_orders_are_booked()
+
+
+def test_atomic_handler_leaves_read_only_connections_after_one_failure(shop, pool):
+    calls = []
+
+    def handle(cents: str, _: HistoryTransaction):
+        calls.append(cents)
+        Order.objects.create(cents=cents)
+
+    shop.start(handle)
+    with ExitStack() as taken:
+        for _ in range(SIZE):
+            taken.enter_context(pool.connection()).execute("SET default_transaction_read_only = on")
+    shop.assert_further_orders_are_booked()
+    assert len(calls) == SIZE + 2
+
+
+@pytest.mark.parametrize(("handler", "expected"), [(plain, 1), (awaited, 1), (atomic, 0)])
+def test_call_pings_once_unless_it_is_atomic(shop, pool, handler, expected, monkeypatch):
+    pings = []
+    shop.start(handler)
+    monkeypatch.setattr(pool, "check_connection", pings.append)
+    shop.order(1)
+    assert len(pings) == expected
