@@ -9,8 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsclient_amqp.engine.connection import Engine
-from jmsclient_amqp.engine.delivery_states import ACCEPT
+from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED_OUTCOME
 from jmsclient_amqp.engine.events import EventType
+from jmsclient_amqp.engine.frames import frame
 from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Transfer
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
@@ -68,12 +69,19 @@ _MOVES = st.lists(
         st.tuples(st.just("send"), st.integers(0, 1), _BODIES, st.booleans()),
         st.tuples(st.just("odd"), st.integers(0, 1), st.binary(max_size=5), st.sampled_from([None, True, False])),
         st.tuples(st.just("cut"), st.integers(0, 1), st.integers(1, 3), st.booleans()),
-        st.tuples(st.just("accept"), st.integers(0, SENT), st.integers(1, 9), st.booleans()),
+        st.tuples(st.sampled_from(["accept", "accept in a long list"]), st.integers(0, SENT), st.integers(1, 9), st.booleans()),
         st.tuples(st.just("flow"), st.just(0), st.just(0), st.just(0)),
         st.tuples(st.just("detach"), st.integers(0, 1), st.just(0), st.just(0)),
     ),
     max_size=15,
 )
+
+
+def long_disposition(number: int, channel: int, *, has_last: bool, state: bytes = ACCEPT.encoded) -> bytes:
+    """Return a frame that settles one delivery, with the 32-bit list that Artemis uses in a transaction."""
+    delivery_id = b"\x70" + (number & 0xFFFFFFFF).to_bytes(4)
+    fields = b"\x41" + delivery_id + (delivery_id if has_last else b"\x40") + b"\x41" + state
+    return frame(channel, b"\x00\x53\x15\xd0" + (len(fields) + 4).to_bytes(4) + (5).to_bytes(4) + fields)
 
 
 def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
@@ -99,7 +107,10 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
     data += take_output(server)
     session = receiver.session
     for action, which, first, second in moves:
-        if action == "accept":
+        if action == "accept in a long list":
+            numbers = range(client.first + which, client.first + min(which + first, SENT))
+            data += b"".join(long_disposition(number, session.channel, has_last=second) for number in numbers)
+        elif action == "accept":
             for number in range(which, min(which + first, SENT)):
                 last = None if second else number
                 data += raw(
@@ -168,3 +179,21 @@ def test_consecutive_single_dispositions_use_fast_path() -> None:
     pair.run()
     assert len(calls) == 1
     assert [(run_outcome.first - first, run_outcome.deliveries) for run_outcome in link.take_outcomes()] == [(0, 600)]
+
+
+def test_dispositions_in_a_transaction_use_fast_path_until_one_is_rejected(monkeypatch) -> None:
+    def in_transaction(outcome: bytes) -> bytes:
+        return b"\x00\x53\x34\xc0" + bytes([len(outcome) + 4]) + b"\x02\xa0\x01t" + outcome
+
+    pair = Pair()
+    link, other = pair.sender(credit=1000)
+    first = link.send([b"x"] * 200)
+    pair.run()
+    dispositions, calls = link.session.dispositions, []
+    original = dispositions.on_disposition
+    monkeypatch.setattr(dispositions, "on_disposition", lambda *arguments: calls.append(1) or original(*arguments))
+    states = [in_transaction(b"\x00\x53\x24\x45")] * 199 + [in_transaction(b"\x00\x53\x25\x45")]
+    frames = [long_disposition(first + n, other.session.channel, has_last=True, state=state) for n, state in enumerate(states)]
+    link.session.engine.receive(b"".join(frames))
+    assert len(calls) == 2
+    assert [(run.deliveries, run.outcome is ACCEPTED_OUTCOME) for run in link.take_outcomes()] == [(199, True), (1, False)]
