@@ -22,6 +22,7 @@ import bench_backlog
 import bench_burst
 import bench_compact
 import bench_console
+import bench_distant_sql
 import bench_durable
 import bench_embedded
 import bench_frameworks
@@ -54,6 +55,7 @@ MODULES = (
     bench_testing,
     bench_workers,
     bench_sql,
+    bench_distant_sql,
     bench_outbox,
     bench_sends,
     bench_frameworks,

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import psycopg
 from bench_frameworks import WARM_UP, WINDOW, broker_url, channel, fill, program, wait
 from bench_pairs import BenchmarkSkipped, Ratio, Size
-from bench_sql import postgresql_url
+from bench_sql import DISTANT, distant_postgresql_url, postgresql_url
 
 QUEUE = "bench.inbox"
 TABLES = """DROP TABLE IF EXISTS invoices, received, jmsclient_entries, jmsclient_clock;
@@ -30,14 +30,16 @@ class Service(NamedTuple):
     driver: str
     handlers: int = 1
     batch: int = 1
+    is_distant: bool = False
 
 
 def rate(library: str, service: Service, size: Size) -> float:
     """Measure one new worker after a warm-up, and stop before its queue runs empty."""
     count = 12_000 if service.batch > 1 and library == "jmsclient" else 3000
-    job = service._asdict() | {"library": library, "broker": broker_url(), "database": postgresql_url("on"), "queue": QUEUE}
+    database_url = distant_postgresql_url() if service.is_distant else postgresql_url("on")
+    job = service._asdict() | {"library": library, "broker": broker_url(), "database": database_url, "queue": QUEUE}
     with ExitStack() as stack:
-        database = stack.enter_context(psycopg.connect(job["database"], autocommit=True))
+        database = stack.enter_context(psycopg.connect(postgresql_url("on"), autocommit=True))
         database.execute(TABLES)
         stack.callback(channel().queue_delete, QUEUE)
         fill("jmsclient", QUEUE, count)
@@ -59,6 +61,8 @@ def rate(library: str, service: Service, size: Size) -> float:
 
 def ratio(service: Service, target: float | None) -> Ratio:
     load = f"batches of {service.batch}" if service.batch > 1 else f"concurrency {service.handlers}"
+    if service.is_distant:
+        load += f", {DISTANT}"
     return Ratio(
         name=f"frameworks: {service.session} on {service.driver}, {load}, to FastStream with an inbox",
         ours=partial(rate, "jmsclient", service),
@@ -75,4 +79,6 @@ RATIOS = (
         for driver in ("asyncpg", "psycopg")
     ),
     *(ratio(Service("Session", "psycopg", handlers), 0.8) for handlers in (1, 16)),
+    ratio(Service("Session", "psycopg", is_distant=True), 0.8),
+    ratio(Service("AsyncSession", "asyncpg", is_distant=True), 0.55),
 )

@@ -70,14 +70,15 @@ def to_distant_classic(parameters: str, size: Size) -> float:
     return float(subprocess.check_output([sys.executable, __file__, url, str(size.messages)]))
 
 
-def _ratio(broker: str, url: BrokerUrl) -> Ratio:
+def _ratio(broker: str, url: BrokerUrl, target: float | None) -> Ratio:
     name = f"{broker}: 200 sends per call, to send_many"
-    return Ratio(name=name, ours=partial(by_handler, url), theirs=partial(by_send_many, url), target=0.6, pairs=5)
+    return Ratio(name=name, ours=partial(by_handler, url), theirs=partial(by_send_many, url), target=target, pairs=5)
 
 
 RATIOS = (
-    _ratio("RabbitMQ", lambda size: "embedded:" if size is QUICK else rabbitmq_url()),
-    _ratio("Artemis", lambda size: artemis_clients.ready(size, persistent=True).url),
+    _ratio("RabbitMQ", lambda size: "embedded:" if size is QUICK else rabbitmq_url(), 0.6),
+    # On Artemis, a handler's sends share a transaction, which `send_many` does not need. So this row has no target.
+    _ratio("Artemis", lambda size: artemis_clients.ready(size, persistent=True).url, None),
     Ratio(
         name="Classic, 3 ms away: send_many, to unprotected asynchronous sends",
         ours=partial(to_distant_classic, ""),

@@ -18,10 +18,12 @@ from functools import cache, partial
 from itertools import count
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import psycopg
 from bench_pairs import BenchmarkSkipped, Ratio, Size
+from bench_spring import delayed_port
 from bench_trigger import Q, flushed, messages, redis_port
 
 import jmsclient
@@ -31,7 +33,8 @@ from tests.support.servers import mariadb
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 
 BODY = "x" * 100
-PLACEHOLDER = {"PostgreSQL": "%s", "MariaDB": "%s", "SQLite": "?"}
+DISTANT = "PostgreSQL 1 ms away"
+PLACEHOLDER = {"PostgreSQL": "%s", DISTANT: "%s", "MariaDB": "%s", "SQLite": "?"}
 
 
 @cache
@@ -41,6 +44,13 @@ def postgresql_url(fsync: str) -> str:
     server = PostgresqlServer(programs, fsync=fsync)
     atexit.register(server.stop)
     return server.url
+
+
+@cache
+def distant_postgresql_url() -> str:
+    """Return the URL of a proxy that delays by 1 ms the responses of a server that waits for its disk."""
+    port = urlsplit(url := postgresql_url("on")).port
+    return url.replace(f":{port}", f":{delayed_port(1, port)}")
 
 
 @cache
@@ -59,6 +69,8 @@ def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
         sqlite = engine == "SQLite"
         if sqlite:
             connect = partial(sqlite3.connect, Path(folder, "shop.db"), timeout=60)
+        elif engine == DISTANT:
+            connect = partial(psycopg.connect, distant_postgresql_url())
         else:
             connect = (
                 partial(mariadb.connect, _mariadb()) if engine == "MariaDB" else partial(psycopg.connect, postgresql_url(fsync))
