@@ -54,6 +54,24 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
     assert [event.name for event in events].count("idle") >= 1
 
 
+def test_idle_event_names_the_key_as_a_cause(events, monkeypatch):
+    monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
+    proceed, worker = threading.Event(), Worker(history="memory:")
+
+    @worker.trigger(Q, concurrency=8, order_by="body.customer")
+    def pay(refund: dict) -> None:
+        assert proceed.wait(60)
+
+    with TestBroker() as broker:
+        config_of(worker).url = broker.url
+        with worker:
+            for _ in range(2):
+                broker.send(Q, {"customer": 7})
+            texts = wait_until(lambda: [event.text for event in events if event.name.endswith("idle")])
+            proceed.set()
+    assert "for a handler, or behind an earlier message with its key" in texts[0]
+
+
 @pytest.mark.rule("RA-15")
 def test_buffered_messages_are_released_after_half_of_the_brokers_hold_limit(events: list[Event]) -> None:
     proceed = threading.Event()
