@@ -57,6 +57,7 @@ SETTINGS = {
     "MQ_DATA_PATH": ({"data/mqclient.ini": INI}, {"MQ_DATA_PATH": "@/data"}, ""),
     "MQCLNTCF": ({"my client.ini": INI}, {"MQCLNTCF": "@/my client.ini"}, ""),
     "MQCLNTCF as URL": ({"my client.ini": INI}, {}, "-Dcom.ibm.mq.cfg.MQCLNTCF=file://@/my%20client.ini"),
+    "MQCLNTCF as URL with a space": ({"my client.ini": INI}, {"MQCLNTCF": "file://@/my client.ini"}, ""),
     "jms.config": ({"my.config": f"{PROPERTY}=1"}, {}, "-Dcom.ibm.msg.client.config.location=file:@/my.config"),
     "META-INF": ({"META-INF/jms.config": f"{PROPERTY}=1"}, {}, ""),
 }
