@@ -1,6 +1,7 @@
 """The start's log names the destination tables that no trigger uses, and the physical queues of the triggers."""
 
 import logging
+import re
 
 import pytest
 
@@ -34,6 +35,19 @@ def test_misspelt_table_gets_a_warning(start, caplog, name):
 )
 def test_other_unused_table_is_only_mentioned(start, tables):
     assert start(*tables) == ["INFO"]
+
+
+def test_warning_says_how_to_silence_it_for_a_table_that_serves_sends(tmp_path, monkeypatch, caplog):
+    (file := tmp_path / "jmsclient.toml").write_text(replies := '[destinations."PAY.REP"]\npersistence = "NON"\n')
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
+    worker = Worker("embedded:", history=None)
+    worker.trigger("PAY.REQ")(lambda: None)
+    with worker:
+        table, setting = re.search(r"did you mean PAY.REQ\? If not, add (.*) with (.*) to silence", caplog.text).groups()
+    caplog.clear()
+    file.write_text(f"{replies}{table}\n{setting}\n")
+    with worker:
+        assert ("did you mean" in caplog.text, worker.triggers["PAY.REQ"].declaration.destination.name) == (False, "PAY.REQ")
 
 
 def test_tables_of_sources_and_error_destinations_are_not_mentioned(start):
