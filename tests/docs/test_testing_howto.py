@@ -26,6 +26,6 @@ def test_example_tests_in_the_testing_howto_pass(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("inside", "expected"), [("[fulfil]", "AssertionError: a crash before line"), ("[]", "1 passed")])
 def test_bug_in_the_exercise_is_found_only_with_inside(tmp_path: Path, inside: str, expected: str) -> None:
     (text,) = [block.text for block in blocks(PAGE) if block.file == "test_billing.py"]
-    text = text.replace('if "shipped" in', 'if "charged" in').replace("[fulfil]", inside)
+    text = text.replace('if "shipped" in', 'if "booked" in').replace("[fulfil]", inside)
     (tmp_path / "test_billing.py").write_text(text, encoding="utf-8")
     assert expected in run_pytest(tmp_path)
