@@ -10,7 +10,7 @@ from jmsclient.testing import Jms
 
 def test_failed_mail_is_retried_and_duplicate_is_skipped(jms: Jms) -> None:
     jms.run(worker)
-    with patch("welcome.send_mail", side_effect=[ConnectionError, None]) as send_mail, connect(jms.url) as connection:
+    with patch("welcome.send_mail", side_effect=[ConnectionRefusedError, None]) as send_mail, connect(jms.url) as connection:
         producer = connection.create_session().create_producer()
         for _ in range(2):
             sign_up(producer, User("Ada", "ada@example.com"))

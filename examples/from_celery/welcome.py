@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from jmsclient import MessageProducer, Retry, Worker
+from jmsclient import MessageProducer, Retry, TransientError, Worker
 
 worker = Worker(history="sqlite:history.db")
 
@@ -17,7 +17,8 @@ def send_mail(address: str, text: str) -> None:
     print(f"to {address}: {text}")
 
 
-@worker.trigger("welcome", concurrency=4, retry=Retry(5, on=(ConnectionError,)))
+# After any other ConnectionError, the server may have accepted the mail.
+@worker.trigger("welcome", concurrency=4, retry=Retry(5, on=(ConnectionRefusedError, TransientError)))
 def welcome(user: User) -> None:
     send_mail(user.address, f"Welcome, {user.name}!")
 

@@ -5,7 +5,7 @@ from decimal import Decimal
 import payments
 from pydantic import BaseModel, Field
 
-from jmsclient import Delivery, Retry, Router
+from jmsclient import Delivery, InDoubtError, Retry, Router
 
 
 class Line(BaseModel):
@@ -35,7 +35,10 @@ router = Router()
 )
 def charge(order: Order, delivery: Delivery) -> None:
     total = Decimal(sum(line.quantity * line.price for line in order.lines))
-    payments.charge(order.customer, total)
+    try:
+        payments.charge(order.customer, total)
+    except payments.NoAnswerError as error:
+        raise InDoubtError("the charge may have been made") from error
     delivery.send(
         "invoices",
         Invoice(order=order.id, total=total),

@@ -6,7 +6,11 @@ CARD_LIMIT = Decimal(1000)
 
 
 class UnavailableError(Exception):
-    """The provider could not be reached and charged nothing."""
+    """The request was never sent, so a retry is safe. requests' ConnectionError does not prove that."""
+
+
+class NoAnswerError(Exception):
+    """The request timed out or its connection was cut, so the provider may have charged."""
 
 
 class CardDeclinedError(Exception):

@@ -59,6 +59,13 @@ def test_a_long_outage_is_dead_lettered(jms: Jms, charge: Mock) -> None:
     assert jms.sent("invoices") == []
 
 
+def test_a_charge_without_an_answer_is_parked(jms: Jms, charge: Mock) -> None:
+    charge.side_effect = payments.NoAnswerError
+    jms.send("orders", order())
+    assert [parked.reason for parked in jms.in_doubt] == ["handler"]
+    assert charge.call_count == 1
+
+
 def test_a_declined_card_is_not_retried(jms: Jms, charge: Mock) -> None:
     jms.send("orders", order(quantity=500))
     (dead,) = jms.dead_letters

@@ -25,6 +25,12 @@ def test_resent_order_is_booked_and_confirmed_once(jms: Jms) -> None:
     assert LEDGER.read_text() == "A-1 2 tea\n"
 
 
+def test_order_without_a_reply_queue_is_completed(jms: Jms) -> None:
+    jms.run(worker)
+    jms.send("orders", ORDER, properties={"OrderNo": "A-1"})
+    assert (jms.dead_letters, LEDGER.read_text()) == ([], "A-1 2 tea\n")
+
+
 def test_resent_price_is_skipped(jms: Jms) -> None:
     jms.run(worker)
     for tick, cents in ((1, 450), (2, 460), (1, 450)):
@@ -41,8 +47,11 @@ def test_order_without_a_number_is_a_dead_letter(jms: Jms) -> None:
 
 def test_no_crash_books_an_order_twice_or_hides_a_missing_confirmation(jms: Jms) -> None:
     def check(scenario: Jms) -> None:
-        assert LEDGER.read_text() == "A-1 2 tea\n"
-        assert scenario.messages("confirmations") or scenario.in_doubt
+        if scenario.in_doubt:  # the resolver found no booking
+            assert not LEDGER.exists()
+        else:
+            assert LEDGER.read_text() == "A-1 2 tea\n"
+            assert scenario.messages("confirmations")
 
     order = Message(ORDER, properties={"OrderNo": "A-1"}, reply_to="confirmations")
     jms.crash_everywhere(worker, [("orders", order)], check=check, prepare=lambda: LEDGER.unlink(missing_ok=True))

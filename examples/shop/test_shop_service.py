@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import fakeredis
 import pytest
-from shop_service import PAYMENTS, charge, worker
+from shop_service import PAYMENTS, charge, pay, worker
 
 from jmsclient import AcknowledgeMode, connect
 from jmsclient.history import RedisHistory
@@ -55,12 +55,12 @@ def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, report: Mock) -
 
 
 @pytest.mark.parametrize(
-    ("payment", "charges", "parked"),
-    [(None, 1, 0), ("paid", 0, 0), ("pending", 0, 1)],
-    ids=["unpaid", "paid", "unclear"],
+    ("payment", "receipts", "parked"),
+    [(None, 0, 1), ("paid", 1, 0), ("pending", 0, 1)],
+    ids=["missing", "paid", "pending"],
 )
 def test_the_resolver_decides_after_a_crash(
-    jms: Jms, history: RedisHistory, report: Mock, payment: str | None, charges: int, parked: int
+    jms: Jms, history: RedisHistory, report: Mock, payment: str | None, receipts: int, parked: int
 ) -> None:
     # A killed worker leaves a claim whose lease runs out, and perhaps a payment.
     history.claim("queue:///orders", "17", source="key", lease=0.001)
@@ -69,7 +69,14 @@ def test_the_resolver_decides_after_a_crash(
     jms.run(worker, history=history)
     jms.send("orders", ORDER)
     jms.settled()
-    assert (report.call_count, len(jms.in_doubt)) == (charges, parked)
+    assert (report.call_count, len(jms.messages("receipts")), len(jms.in_doubt)) == (0, receipts, parked)
+
+
+def test_a_pending_payment_is_not_charged_again(jms: Jms, history: RedisHistory, report: Mock) -> None:
+    (PAYMENTS / "17").write_text("pending")
+    jms.run(worker, history=history)
+    jms.send("orders", ORDER)
+    assert (len(jms.dead_letters), report.call_count, jms.messages("receipts")) == (1, 0, [])
 
 
 def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report: Mock) -> None:
@@ -82,14 +89,14 @@ def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report
     def check(scenario: Jms) -> None:
         receipts = {receipt.properties["uuid"] for receipt in scenario.messages("receipts")}
         if scenario.in_doubt:  # a person decides
-            assert payment.read_text() == "pending"
+            assert not payment.exists() or payment.read_text() == "pending"
             assert report.call_count <= 1
             assert not receipts
         else:
             assert (payment.read_text(), report.call_count) == ("paid", 1)
             assert receipts == {"receipt-17"}  # it may repeat, but under one uuid
 
-    jms.crash_everywhere(worker, [("orders", ORDER)], prepare=prepare, check=check, inside=[charge])
+    jms.crash_everywhere(worker, [("orders", ORDER)], prepare=prepare, check=check, inside=[charge, pay])
 
 
 def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, report: Mock) -> None:

@@ -13,6 +13,7 @@ import pytest
 from redis import Redis
 
 from jmsclient import Worker, connect
+from jmsclient.history import open_history
 from jmsclient.transport.registry import register, unregister
 from tests.support.docs import generator
 from tests.support.example_projects import EXAMPLES, ROOT
@@ -129,6 +130,11 @@ def test_readme_commands_run_the_shop_through_a_kill_and_a_restart(shell, server
     server.restart()
     assert shell(f"{in_shop}jmsclient send prices 'tea 450' --non-persistent").wait(TIMEOUT) == 0
     wait_for(lambda: "tea 450" in log() and server.execute("XLEN", "queue:///orders") == 0)
+    with open_history(server.url, namespace="shop") as history:
+        parked = {int(message.id) for message in history.in_doubt()}  # the resolver found no payment for these
+    assert 150 in parked
+    assert shell(f"{in_shop}jmsclient in-doubt decide --all --new --yes").wait(TIMEOUT) == 0, log()
+    wait_for(lambda: parked <= set(charged()))
     worker.send_signal(signal.SIGTERM)
     assert worker.wait(TIMEOUT) == 0
     assert charged() == [17, *range(100, 3000)]

@@ -31,7 +31,7 @@ def test_embedded_demo_prints_what_the_readme_shows(tmp_path):
 
 @pytest.mark.real
 def test_java_producer_is_served_over_tls(broker, tmp_path):
-    service, reply = (FOLDER / "ledger_service.py").read_text(encoding="utf-8"), "    delivery.reply("
+    service, reply = (FOLDER / "ledger_service.py").read_text(encoding="utf-8"), "    if delivery.message.reply_to:"
     report = '    with open("persistent.txt", "a") as file: print(delivery.message.persistent, file=file)\n'
     (tmp_path / "ledger_service.py").write_text(service.replace(reply, report + reply), encoding="utf-8")
     shutil.copytree(broker.certificates, tmp_path, dirs_exist_ok=True)
