@@ -54,11 +54,22 @@ def block_of(document: str, file: str) -> str:
     return matches
 
 
-def generator(name: str) -> ModuleType:
-    """Load one of the scripts in `docs/` that generate parts of pages."""
-    spec = importlib.util.spec_from_file_location(name, ROOT / "docs" / f"{name}.py")
+def load_program(file: Path) -> ModuleType:
+    """Run a file as a new module, whose names a test can then replace."""
+    spec = importlib.util.spec_from_file_location(file.stem, file)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
+
+
+def load_block(document: str, file: str, folder: Path) -> ModuleType:
+    """Save the document's code block that has the given file name in the folder, and run it as a new module."""
+    (folder / file).write_text(block_of(document, file), encoding="utf-8")
+    return load_program(folder / file)
+
+
+def generator(name: str) -> ModuleType:
+    """Load one of the scripts in `docs/` that generate parts of pages."""
+    return load_program(ROOT / "docs" / f"{name}.py")
