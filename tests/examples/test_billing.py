@@ -123,3 +123,23 @@ def test_every_committed_order_gets_one_invoice_despite_kills_and_a_database_res
         with jmsclient.connect(service.broker_url) as broker:
             assert list(broker.create_session().create_browser("DLQ")) == []
     assert "Application shutdown complete" in service.log.read_text()
+
+
+def test_request_that_overlaps_its_repeat_is_accepted_and_invoiced_once(tmp_path):
+    import httpx2
+    import psycopg
+
+    waiting = "SELECT count(*) FROM pg_locks WHERE relation = 'orders'::regclass AND NOT granted"
+    with ExitStack() as stack:
+        database = start_database("asyncpg", stack)
+        service = Service(tmp_path, database.url.replace(":", "+asyncpg:", 1), stack)
+        customers = stack.enter_context(ThreadPoolExecutor(2))
+        client = stack.enter_context(httpx2.Client(base_url=service.url, timeout=2 * TIMEOUT, trust_env=False))
+        with psycopg.connect(database.url) as connection:
+            connection.execute("LOCK TABLE orders IN SHARE MODE")  # lets both requests read, and holds up their inserts
+            requests = [customers.submit(client.post, "/orders", json={"id": 17, "cents": 950}) for _ in range(2)]
+            wait_until(lambda: database.execute(waiting) == [(2,)], 2 * TIMEOUT, message=service.log.read_text)
+
+        assert [request.result().status_code for request in requests] == [202, 202]
+        wait_until(lambda: client.get("/orders/17/invoices").json(), message=service.log.read_text)
+        assert client.get("/orders/17/invoices").json() == [{"cents": 950, "due": False}]
