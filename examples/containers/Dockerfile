@@ -7,6 +7,9 @@ RUN python -m venv /venv \
  && /venv/bin/pip install --no-cache-dir "/src[console,redis]"
 
 FROM python:3.13-slim
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends tini \
+ && rm -rf /var/lib/apt/lists/*
 RUN useradd --uid 10001 worker
 COPY --from=build /venv /venv
 COPY examples/containers/app.py /app/
@@ -20,5 +23,7 @@ ENV PATH=/venv/bin:$PATH \
 EXPOSE 8161
 HEALTHCHECK --interval=30s --timeout=5s CMD ["python", "-c", \
     "import urllib.request as r; r.urlopen('http://127.0.0.1:8161/livez')"]
+# As process 1, tini reaps the processes that a handler's subprocess leaves behind.
+ENTRYPOINT ["tini", "--"]
 # The exec form, so that SIGTERM reaches the worker and not a shell.
 CMD ["jmsclient", "run", "app:worker"]

@@ -17,7 +17,6 @@ services:
     ports: ["127.0.0.1:8161:8161"]
     # Longer than JMSCLIENT_GRACE, or Docker kills handlers that still run.
     stop_grace_period: 45s
-    init: true
     restart: unless-stopped
     # The worker retries until both are up. This makes them stop after the worker.
     depends_on: [artemis, redis]

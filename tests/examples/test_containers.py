@@ -46,6 +46,15 @@ def test_container_files_are_consistent_and_allow_graceful_stop() -> None:
     assert float(SERVICE["stop_grace_period"].removesuffix("s")) > float(settings["JMSCLIENT_GRACE"])
 
 
+@pytest.mark.parametrize("name", ["Dockerfile", "ibm_mq/Dockerfile"])
+def test_image_installs_an_init_process_and_starts_through_it(name: str) -> None:
+    """Kubernetes adds none, and a worker that is process 1 collects zombies."""
+    dockerfile = (FOLDER / name).read_text(encoding="utf-8")
+    (entry_point,) = re.findall(r"^ENTRYPOINT (.*)", dockerfile, re.MULTILINE)
+    assert json.loads(entry_point) == ["tini", "--"]
+    assert re.search(r"apt-get install .* tini\b", dockerfile)
+
+
 @pytest.mark.rule("OP-5")
 @pytest.mark.real
 @pytest.mark.timeout(300)  # the first test may have to download the broker

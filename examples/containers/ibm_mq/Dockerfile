@@ -2,7 +2,7 @@
 FROM python:3.13-slim AS runtime
 # A full runtime, because a reduced one lacks most EBCDIC character sets.
 RUN apt-get update \
- && apt-get install -y --no-install-recommends default-jre-headless \
+ && apt-get install -y --no-install-recommends default-jre-headless tini \
  && rm -rf /var/lib/apt/lists/*
 
 FROM runtime AS build
@@ -30,4 +30,6 @@ ENV PATH=/venv/bin:$PATH \
 EXPOSE 8161
 HEALTHCHECK --interval=30s --timeout=5s CMD ["python", "-c", \
     "import urllib.request as r; r.urlopen('http://127.0.0.1:8161/livez')"]
+# As process 1, tini reaps the processes that a handler's subprocess leaves behind.
+ENTRYPOINT ["tini", "--"]
 CMD ["jmsclient", "run", "app:worker"]

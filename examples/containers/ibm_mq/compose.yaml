@@ -23,7 +23,6 @@ services:
     secrets: [broker_password, trust_store]
     ports: ["127.0.0.1:8161:8161"]
     stop_grace_period: 45s
-    init: true
     restart: unless-stopped
 
 # User 10001 must be able to read both files.
