@@ -59,6 +59,8 @@ class WorkBatch:
                 item.call = CallRecord()
                 item.call.context = self.call.context
                 item.call.fail(errors[item.token])
+                if error is not None and item.token not in self.unreadable:  # a raised doubt concerns the whole call
+                    item.call.note_doubt(self.call.doubt)
                 jobs.append(item)
                 continue
             if not remaining.items:
@@ -114,6 +116,7 @@ class BatchArguments:
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
         self._outage: BaseException | None = None  # an error passed to `fail` that is no fault of its message
+        self._call = batch.call
         batch.call.message_errors = self._errors
         self._shares_transaction = batch.call.shares_transaction
         self.members: list[tuple[WorkItem, Delivery]] = []
@@ -153,6 +156,7 @@ class BatchArguments:
 
         In a shared history transaction, one failed message is enough, because its writes cannot be undone separately.
         """
+        self._call.passed_errors = [delivery.failure for _, delivery in self.members if delivery.failure is not None]
         if self._outage is not None:
             raise self._outage
         if self._shares_transaction:
