@@ -93,11 +93,30 @@ def test_decorator_that_makes_the_body_keeps_the_request(caplog):
 
 
 @pytest.mark.parametrize(
-    "resolver", [*map(taking, [int, Plain, Delivery, "OnlyTyping", [1]]), functools.wraps(taking(Order))(lambda value: value)]
+    "resolver",
+    [*map(taking, [int, Plain, Delivery, "OnlyTyping", "PayRequest", [1]]), functools.wraps(taking(Order))(lambda value: value)],
 )
 def test_parameter_that_cannot_get_a_body_gets_the_request_with_a_warning(resolver, caplog):
     assert bind_resolver(resolver, None, None)(REQUEST) is REQUEST
     assert "gets a ResolverRequest and not the body" in caplog.text
+
+
+def without_wraps(function):
+    return lambda *arguments, **keywords: function(*arguments, **keywords)
+
+
+@pytest.mark.parametrize("outer", [lambda function: function, passing_on, without_wraps])
+@pytest.mark.parametrize(("annotation", "warns"), [(Order, True), (Message, True), (ResolverRequest, False), (Any, False)])
+def test_decorator_without_wraps_keeps_the_request_and_warns_if_it_hides_a_body(outer, annotation, warns, caplog):
+    assert bind_resolver(outer(without_wraps(taking(annotation))), None, None)(REQUEST) is REQUEST
+    assert ("add @functools.wraps" in caplog.text) is warns
+
+
+def test_decorator_without_wraps_may_fill_further_parameters():
+    def resolver(ledger, request):
+        return request
+
+    assert bind_resolver(lambda *arguments: resolver({}, *arguments), None, None)(REQUEST) is REQUEST
 
 
 @pytest.mark.parametrize("outer", [lambda function: function, passing_on])
