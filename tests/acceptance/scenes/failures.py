@@ -1,8 +1,8 @@
 """Retries, redelivery and dead letters."""
 
-from jmsclient import Delivery, Retry, TransientError
+from jmsclient import Delivery, InDoubtError, Retry, Status, TransientError
 from tests.acceptance.catalogue import also_transacted, scene
-from tests.acceptance.stage import expect, wait_for_runs
+from tests.acceptance.stage import TRIGGER, expect, wait_for_runs
 
 
 @also_transacted
@@ -21,6 +21,29 @@ def retries_end_in_success_or_a_dead_letter(stage, **settings):
         expect("output", stage.texts(stage.output, 1), ["flaky 2"])
         expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
     expect("runs", runs, ["bad 1", "bad 2", "bad 3", "flaky 1", "flaky 2"])
+
+
+@also_transacted
+@scene
+def unknown_outcome_is_parked_until_an_operator_decides(stage, **settings):
+    runs = []
+
+    def book(order: str, delivery: Delivery):
+        runs.append(order)
+        delivery.send(stage.output, f"{order} {runs.count(order)}")
+        if runs == ["unclear"]:
+            raise InDoubtError("no answer")
+
+    settings |= {"retry": Retry(2, first=0.01, on=Exception), "in_doubt": "run"}
+    stage.send("unclear", "clear")
+    with stage.worker(book, **settings):
+        expect("output", stage.texts(stage.output, 1), ["clear 1"])
+    expect("runs and parked messages", (runs, stage.parked()), (["unclear", "clear"], ["unclear"]))
+    with stage.history() as history:
+        history.decide(TRIGGER, "unclear", Status.NEW, by="operator")
+    with stage.worker(book, **settings):
+        expect("output after the decision", stage.texts(stage.output, 1), ["unclear 2"])
+    expect("runs and parked messages", (runs, stage.parked()), (["unclear", "clear", "unclear"], []))
 
 
 @scene
