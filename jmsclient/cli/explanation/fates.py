@@ -9,10 +9,18 @@ from jmsclient.destination import Topic
 from jmsclient.history.entries import Entry, State
 from jmsclient.jms.read_ahead import ReadAheadDecision
 from jmsclient.options import TRANSIENT_ERRORS, DefaultReadAhead, InDoubtPolicy, Retry
-from jmsclient.transport.contract import QueueReadAhead
-from jmsclient.trigger.decision import AskResolver, Decision, New, classify
+from jmsclient.trigger.decision import (
+    AskResolver,
+    Decision,
+    New,
+    classify,
+    classify_in_outage,
+    policy_without_release,
+    policy_without_rerun,
+    storing_policy,
+)
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.pipeline.plan import _decide_read_ahead as decide_read_ahead
+from jmsclient.trigger.pipeline.plan import decide_read_ahead
 
 BROKER = "the broker"
 REDELIVERY_COUNT = 2
@@ -27,11 +35,10 @@ class Subject:
     default_read_ahead: DefaultReadAhead
     persistent: bool = True
 
-    def read_ahead(self, queue_default: DefaultReadAhead | None = None) -> ReadAheadDecision:
-        """Return the decision on a broker whose queue has this default, or which reports none."""
+    def read_ahead(self) -> ReadAheadDecision:
+        """Return the decision on a broker whose queues have no default of their own."""
         trigger = self.trigger
-        queue = None if queue_default is None else QueueReadAhead(queue_default)
-        return decide_read_ahead(trigger, self.default_read_ahead, queue, trigger.buffers[trigger.destination], capable=True)
+        return decide_read_ahead(trigger, self.default_read_ahead, None, trigger.buffers[trigger.destination], capable=True)
 
     @property
     def is_taken(self) -> bool:
@@ -88,28 +95,33 @@ def after_failure(subject: Subject, *, calls_handler: bool = True) -> Fate:
     if trigger.on_error != "redeliver":
         return by_policy(trigger.on_error, "on_error")
     if subject.is_taken:
-        return by_policy("park" if trigger.durable else "dead_letter", "on_error")
+        return by_policy(storing_policy(durable=trigger.durable), "on_error")
     fate = by_policy("redeliver", "on_error")
     if not subject.is_checked and trigger.resolver is not None:
-        fate = unchecked_redelivery(subject)
+        asked = unchecked_redelivery(subject)
+        fate = Fate(asked.outcomes, asked.risks + fate.risks)  # each NEW lets it fail and return again
     elif not subject.is_checked and trigger.policy != "run":
         fate = unchecked_redelivery(subject).or_else(fate, BROKER)
     return Fate(fate.outcomes, (*fate.risks, Risk(Mark.TWICE, "on_error")), fate.depends_on) if calls_handler else fate
 
 
+def during_outage(subject: Subject) -> Fate:
+    """Return the fate of a first delivery in a trigger that does not wait for its unavailable history."""
+    decision = classify_in_outage(subject.trigger.history_unavailable)
+    fate = decided(subject, decision or New(), "history_unavailable")
+    return Fate(fate.outcomes, (*(Risk(risk.mark, "history_unavailable") for risk in fate.risks), *fate.risks), fate.depends_on)
+
+
 def set_aside(subject: Subject) -> Fate:
     """Return the fate of a message whose call has timed out or raised `InDoubtError`."""
-    policy = subject.trigger.policy
-    if policy in ("run", "redeliver"):
-        policy = "park" if subject.trigger.durable else "dead_letter"
-    return by_policy(policy, "in_doubt")
+    return by_policy(policy_without_rerun(subject.trigger.policy, durable=subject.trigger.durable), "in_doubt")
 
 
 def in_doubt(subject: Subject) -> Fate:
     """Return the fate of an In Doubt message that no resolver decides."""
     policy = subject.trigger.policy
-    if policy == "redeliver" and subject.is_taken:
-        policy = "park" if subject.trigger.durable else "dead_letter"
+    if subject.is_taken:
+        policy = policy_without_release(policy, durable=subject.trigger.durable)
     return by_policy(policy, "in_doubt")
 
 

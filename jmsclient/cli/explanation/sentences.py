@@ -53,7 +53,6 @@ class Outcome(Enum):
 
 PHRASES = {
     Outcome.RUNS_AGAIN: "runs again",
-    Outcome.SKIPPED: "is skipped",
     Outcome.RESOLVED: "goes to the resolver",
     Outcome.PARKED: "is parked",
     Outcome.DEAD_LETTERED: "goes to {error_queue}",
@@ -83,7 +82,7 @@ class Sentence(Enum):
     KILLED = "{message} {fate}."
     KILLED_IN_TRANSACTION = "Its SQL is rolled back, but its other effects stay.", Outcome.RUNS_AGAIN
     KILLED_IN_GROUP = "That can affect {count} messages per handler.", Outcome.SHARED
-    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.RUNS
+    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.KEPT
 
     RESOLVER_NEW = "NEW runs the message, even if a request of an earlier run is only late.", Outcome.RUNS_AGAIN
     RESOLVER_DUPLICATE = "DUPLICATE skips it.", Outcome.SKIPPED
@@ -134,9 +133,9 @@ class Sentence(Enum):
 
     STOP_RUNNING = "Running handlers get {duration}, then count as killed."
     STOP_BUFFERED = "Buffered messages run or return to the broker.", Outcome.KEPT, Outcome.RUNS
-    STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.RUNS
+    STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.KEPT
     STOP_UNSUBSCRIBED = "Buffered messages can be lost.", Outcome.LOST, Outcome.RUNS
-    STOP_DELIVERS_ALL = "Messages that were read ahead all run first, however long that takes.", Outcome.RUNS
+    STOP_DELIVERS_ALL = "Messages that were read ahead all finish first, however long that takes.", Outcome.RUNS
     STOP_CUTS_SHORT = "Messages that were read ahead are lost unless they run in that time.", Outcome.LOST
     STOP_DISCARDS = "Messages that were read ahead are discarded.", Outcome.LOST
 

@@ -12,10 +12,10 @@ from jmsclient.cli.explanation.sentences import Fate, Mark, Outcome, Risk, Sente
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
 from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.options import DefaultReadAhead
-from jmsclient.trigger.decision import AskResolver, InDoubt
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
+from jmsclient.trigger.policies.retries import is_tried_again
 
 DEFAULT_MAX_DELIVERIES = next(field.default for field in fields(Declaration) if field.name == "max_deliveries")
 _PAUSE = Risk(Mark.BLOCKS, "on_retry_failure")
@@ -114,26 +114,22 @@ def _handler_hangs(subject: Subject) -> Iterator[Statement]:
 
 def _cancellation(subject: Subject, timeout: float) -> Statement:
     failed = fates.after_failure(subject)
-    if not _is_tried_again(subject, HandlerTimeoutError("")):
+    if not is_tried_again(subject.trigger, HandlerTimeoutError(""), subject.retry.times):
         return Statement(Sentence.HANG_CANCELLED, failed, seconds=timeout)
     last_risks = (_PAUSE,) if subject.suspends else failed.risks
     return say(Sentence.HANG_RETRIED, Risk(Mark.TWICE, "retry"), *last_risks, seconds=timeout)
 
 
-def _is_tried_again(subject: Subject, error: Exception) -> bool:
-    return isinstance(error, subject.retry.on) and (subject.retry.times > 0 or subject.suspends)
-
-
 def _invalid_body(subject: Subject) -> Iterator[Statement]:
     trigger = subject.trigger
     failed = fates.after_failure(subject, calls_handler=False)
-    is_tried_again = _is_tried_again(subject, MessageFormatError(""))
+    is_retried = is_tried_again(trigger, MessageFormatError(""), subject.retry.times)
     has_body_parameter = takes_body(trigger.function) or trigger.batch > 1  # a batch parses each body, whatever its parameters
-    if has_body_parameter and is_tried_again and subject.suspends:
+    if has_body_parameter and is_retried and subject.suspends:
         yield say(Sentence.INVALID_PAUSES, _PAUSE)
     elif has_body_parameter:
-        yield Statement(Sentence.INVALID_RETRIED if is_tried_again else Sentence.INVALID, failed)
-    is_said = has_body_parameter and not is_tried_again and failed.outcomes == (Outcome.DEAD_LETTERED,)
+        yield Statement(Sentence.INVALID_RETRIED if is_retried else Sentence.INVALID, failed)
+    is_said = has_body_parameter and not is_retried and failed.outcomes == (Outcome.DEAD_LETTERED,)
     if trigger.id_from is not None and not is_said:
         yield say(Sentence.INVALID_KEY)
 
@@ -147,20 +143,16 @@ def _delivery_limit(subject: Subject) -> Iterator[Statement]:
 
 def _history_down(subject: Subject) -> Iterator[Statement]:
     trigger = subject.trigger
-    policy = trigger.history_unavailable
     if not trigger.durable:
         return
     if not subject.is_checked:
         yield say(Sentence.OUTAGE_UNCHECKED, Risk(Mark.TWICE, "non_persistent"))
-    elif policy == "suspend":
+    elif trigger.history_unavailable == "suspend":
         yield say(Sentence.OUTAGE_WAITS)
-    elif policy == "run":
-        yield say(Sentence.OUTAGE_UNCHECKED, Risk(Mark.TWICE, "history_unavailable"))
     else:
-        decision = AskResolver("history_unavailable") if policy == "resolver" else InDoubt("history_unavailable")
-        fate = fates.decided(subject, decision, "history_unavailable")
-        risks = tuple(Risk(risk.mark, "history_unavailable") for risk in fate.risks)
-        yield Statement(Sentence.OUTAGE_DOUBTED, replace(fate, risks=risks + fate.risks))
+        fate = fates.during_outage(subject)
+        runs = fate.outcomes == (Outcome.RUNS_AGAIN,)
+        yield say(Sentence.OUTAGE_UNCHECKED, *fate.risks) if runs else Statement(Sentence.OUTAGE_DOUBTED, fate)
 
 
 def _history_loses_data(subject: Subject) -> Iterator[Statement]:
@@ -172,7 +164,8 @@ def _history_loses_data(subject: Subject) -> Iterator[Statement]:
         yield say(Sentence.LOSS_OUTBOX, Risk(Mark.LOST, "outbox"))
     yield say(Sentence.LOSS_REPEAT, Risk(Mark.TWICE, "history"))
     if not (subject.is_taken or subject.is_live_feed):
-        noticed = fates.decided(subject, fates.classify_redelivery(subject, None, cautious=True), "history")
+        cautious = not trigger.same_transaction  # the handler's own data was lost together with the entry
+        noticed = fates.decided(subject, fates.classify_redelivery(subject, None, cautious=cautious), "history")
         yield Statement(Sentence.LOSS_REDELIVERY, noticed.or_else(fates.runs_again("history"), "the broker and the store"))
 
 
@@ -180,23 +173,21 @@ def _worker_stops(subject: Subject) -> Iterator[Statement]:
     grace = DEFAULT_GRACE if subject.grace is None else subject.grace
     killed = fates.after_kill(subject)
     risks = tuple(Risk(risk.mark, "grace") for risk in killed.risks)
+    discards = subject.trigger.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
+    if subject.is_taken and not discards and subject.grace is None:
+        yield say(Sentence.STOP_DELIVERS_ALL)
+        return
     yield Statement(Sentence.STOP_RUNNING, Fate(killed.outcomes, risks), seconds=grace)
-    if subject.is_taken:
-        yield _read_ahead_at_stop(subject)
+    if subject.is_taken and discards:
+        yield say(Sentence.STOP_DISCARDS, Risk(Mark.LOST, "readAheadClosePolicy"))
+    elif subject.is_taken:
+        yield say(Sentence.STOP_CUTS_SHORT, Risk(Mark.LOST, "grace"))
     elif subject.is_live_feed:
         yield say(Sentence.STOP_UNSUBSCRIBED, Risk(Mark.LOST, "subscription"))
     else:
         yield say(Sentence.STOP_BUFFERED)
     if _only_count_decides(subject):
         yield say(Sentence.STOP_RETURNED)
-
-
-def _read_ahead_at_stop(subject: Subject) -> Statement:
-    if subject.trigger.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT:
-        return say(Sentence.STOP_DISCARDS, Risk(Mark.LOST, "readAheadClosePolicy"))
-    if subject.grace is None:
-        return say(Sentence.STOP_DELIVERS_ALL)
-    return say(Sentence.STOP_CUTS_SHORT, Risk(Mark.LOST, "grace"))
 
 
 def _outgoing_messages(subject: Subject) -> Iterator[Statement]:
@@ -254,7 +245,7 @@ def _read_ahead(subject: Subject) -> Iterator[Statement]:
     if decision.used:
         size = trigger.buffers[trigger.destination].read_ahead_messages
         yield say(Sentence.READ_AHEAD_ON, loss, Risk(Mark.LOST, "read_ahead_messages"), count=size)
-    elif subject.read_ahead(DefaultReadAhead.YES).used:
+    elif replace(subject, default_read_ahead=DefaultReadAhead.YES).read_ahead().used:
         yield say(Sentence.READ_AHEAD_BY_QUEUE, loss)
     elif trigger.destination.read_ahead_allowed is not ReadAheadAllowed.YES:
         yield say(Sentence.READ_AHEAD_OFF)
