@@ -373,6 +373,13 @@ def test_config_shows_the_history_alias(capsys):
     assert "django:default" in capsys.readouterr().out
 
 
+def test_explain_uses_the_projects_worker(capsys):
+    call_command("jmsclient", "explain")
+    printed = capsys.readouterr().out
+    assert "History is down" in printed
+    assert "ConnectionMiddleware" not in printed
+
+
 def test_logged_in_doubt_command_works_when_pasted(capsys):
     with DjangoHistory(namespace="other") as history:
         history.park("queue:///in", "7", source="uuid", token="t", envelope=b"", reason="abandoned")
