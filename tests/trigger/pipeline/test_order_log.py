@@ -8,6 +8,8 @@ from jmsclient import Worker
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 
+UNLESS = "unless the queue is exclusive or has a single active consumer, or"
+
 
 def book(order: str):
     pass
@@ -17,9 +19,9 @@ def book(order: str):
 @pytest.mark.parametrize(
     ("order_property", "order_by", "ending"),
     [
-        (None, "customer", "unless they have the same JMSXGroupID and the broker gives each group to one consumer"),
-        (None, True, "unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"),
-        ("JMSXGroupID", "customer", "unless they have the same JMSXGroupID"),
+        (None, "customer", f"{UNLESS} they have the same JMSXGroupID and the broker gives each group to one consumer"),
+        (None, True, f"{UNLESS} the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"),
+        ("JMSXGroupID", "customer", f"{UNLESS} they have the same JMSXGroupID"),
         ("JMSXGroupID", True, "the broker keeps their order across workers"),
     ],
 )
