@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from jmsclient.cli.explanation.sentences import Fate, Mark, Outcome, Risk
+from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk
 from jmsclient.destination import Topic
 from jmsclient.history.entries import Entry, State
 from jmsclient.jms.read_ahead import ReadAheadDecision
@@ -75,9 +75,9 @@ def after_kill(subject: Subject) -> Fate:
     """Return the fate of a message whose worker dies during the handler."""
     trigger = subject.trigger
     if subject.is_live_feed:
-        return Fate((Outcome.LOST,), (Risk(Mark.LOST, "subscription"),))
+        return Fate((Consequence.LOST,), (Risk(Mark.LOST, "subscription"),))
     if subject.is_taken:
-        return Fate((Outcome.LOST,), (Risk(Mark.LOST, "readAheadAllowed"),))
+        return Fate((Consequence.LOST,), (Risk(Mark.LOST, "readAheadAllowed"),))
     if not subject.is_checked:
         return unchecked_redelivery(subject).or_else(runs_again(subject.check_setting), BROKER)
     if not trigger.durable:
@@ -148,7 +148,7 @@ def decided(subject: Subject, decision: Decision, setting: str) -> Fate:
     if isinstance(decision, New):
         return runs_again(setting)
     if isinstance(decision, AskResolver):
-        return Fate((Outcome.RESOLVED,), (Risk(Mark.TWICE, "resolver"), *in_doubt(subject).risks))
+        return Fate((Consequence.RESOLVED,), (Risk(Mark.TWICE, "resolver"), *in_doubt(subject).risks))
     return in_doubt(subject)
 
 
@@ -161,12 +161,12 @@ def by_policy(policy: InDoubtPolicy, setting: str) -> Fate:
     """Return the fate that a value of `in_doubt`, `on_error` or `on_max_deliveries` gives."""
     match policy:
         case "park":
-            return Fate((Outcome.PARKED,))
+            return Fate((Consequence.PARKED,))
         case "dead_letter":
-            return Fate((Outcome.DEAD_LETTERED,))
+            return Fate((Consequence.DEAD_LETTERED,))
         case "acknowledge":
-            return Fate((Outcome.DROPPED,), (Risk(Mark.LOST, setting),))
+            return Fate((Consequence.DROPPED,), (Risk(Mark.LOST, setting),))
         case "run":
-            return Fate((Outcome.RUNS_AGAIN,), (Risk(Mark.TWICE, setting),))
+            return Fate((Consequence.RUNS_AGAIN,), (Risk(Mark.TWICE, setting),))
         case "redeliver":  # at its own delivery limit, a broker without a dead letter queue deletes the message
-            return Fate((Outcome.KEEPS_RETURNING,), (Risk(Mark.LOST, setting), Risk(Mark.BLOCKS, setting)), BROKER)
+            return Fate((Consequence.KEEPS_RETURNING,), (Risk(Mark.LOST, setting), Risk(Mark.BLOCKS, setting)), BROKER)

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.destination import Persistence, Topic
+from jmsclient.trigger.declaration.binding import is_async
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.worker.trigger_tables import DEFAULT_DEAD_LETTER_QUEUES
 
-ALWAYS = "the broker's own limits and failures"
+ALWAYS = "the broker's own limits, failures and redelivery delays"
 EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
 
 
@@ -37,6 +38,10 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         "messages without a uuid or message id, which the history cannot check": trigger.history is not None
         and trigger.id_from is None,
         "failed commits and database conflicts, which can run the handler again": trigger.transacted or trigger.same_transaction,
+        "an async handler that blocks its event loop, which timeout cannot cancel": trigger.timeout is not None
+        and is_async(trigger.function),
+        "the order of a redelivered message and those that were read ahead": subject.read_ahead().used
+        and (trigger.serial or trigger.order_key is not None),
         "sends and failures of on_duplicate": trigger.on_duplicate is not None,
         "errors of the body_check function": callable(options.body_check),
         "max_deliveries=1, which prevents the reruns above after a redelivery": trigger.max_deliveries == 1,

@@ -25,7 +25,7 @@ class Risk(NamedTuple):
     setting: str
 
 
-class Outcome(Enum):
+class Consequence(Enum):
     """What a running worker can be seen to do."""
 
     RUNS = auto()
@@ -52,13 +52,13 @@ class Outcome(Enum):
 
 
 PHRASES = {
-    Outcome.RUNS_AGAIN: "runs again",
-    Outcome.RESOLVED: "goes to the resolver",
-    Outcome.PARKED: "is parked",
-    Outcome.DEAD_LETTERED: "goes to {error_queue}",
-    Outcome.DROPPED: "is dropped",
-    Outcome.LOST: "is lost",
-    Outcome.KEEPS_RETURNING: "keeps returning until the broker or max_deliveries removes it, perhaps never",
+    Consequence.RUNS_AGAIN: "runs again",
+    Consequence.RESOLVED: "goes to the resolver",
+    Consequence.PARKED: "is parked",
+    Consequence.DEAD_LETTERED: "goes to {error_queue}",
+    Consequence.DROPPED: "is dropped",
+    Consequence.LOST: "is lost",
+    Consequence.KEEPS_RETURNING: "keeps returning until the broker or max_deliveries removes it, perhaps never",
 }
 """The words for `{fate}`, for each outcome that a sentence can leave open."""
 
@@ -67,129 +67,133 @@ PHRASES = {
 class Sentence(Enum):
     """A text, and its possible outcomes. A text with `{fate}` gets its outcomes from a `Fate` instead."""
 
-    def __init__(self, template: str, *outcomes: Outcome) -> None:
+    def __init__(self, template: str, *outcomes: Consequence) -> None:
         self.template = template
         self.outcomes = outcomes
 
-    REPEAT_UNCHECKED = "No history checks {message}, so it runs again.", Outcome.RUNS_AGAIN
-    REPEAT_SKIPPED = "For {duration}, workers that share the history skip a message with the same {key}.", Outcome.SKIPPED
-    REPEAT_ANSWERED = "They call {on_duplicate} instead.", Outcome.ANSWERED
+    REPEAT_UNCHECKED = "No history checks {message}, so it runs again.", Consequence.RUNS_AGAIN
+    REPEAT_SKIPPED = "For {duration}, workers that share the history skip a message with the same {key}.", Consequence.SKIPPED
+    REPEAT_ANSWERED = "They call {on_duplicate} instead.", Consequence.ANSWERED
     REPEAT_CHANGED = "With another body, {message} {fate}."
     REPEAT_WHILE_RUNNING = "If the first one is still running, {message} {fate}."
-    REPEAT_WITHOUT_UUID = "Without a uuid, it runs again.", Outcome.RUNS_AGAIN
-    REPEAT_ELSEWHERE = "After a restart or in another process, it runs again.", Outcome.RUNS_AGAIN
+    REPEAT_WITHOUT_UUID = "Without a uuid, it runs again.", Consequence.RUNS_AGAIN
+    REPEAT_ELSEWHERE = "After a restart or in another process, it runs again.", Consequence.RUNS_AGAIN
 
     KILLED = "{message} {fate}."
-    KILLED_IN_TRANSACTION = "Its SQL is rolled back, but its other effects stay.", Outcome.RUNS_AGAIN
-    KILLED_IN_GROUP = "That can affect {count} messages per handler.", Outcome.SHARED
-    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.KEPT
+    KILLED_IN_TRANSACTION = "Its SQL is rolled back, but its other effects stay.", Consequence.RUNS_AGAIN
+    KILLED_IN_GROUP = "That can affect {count} messages per handler.", Consequence.SHARED
+    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Consequence.SHARED, Consequence.KEPT
 
-    RESOLVER_NEW = "NEW runs the message, even if a request of an earlier run is only late.", Outcome.RUNS_AGAIN
-    RESOLVER_DUPLICATE = "DUPLICATE skips it.", Outcome.SKIPPED
+    RESOLVER_NEW = "NEW runs the message, even if a request of an earlier run is only late.", Consequence.RUNS_AGAIN
+    RESOLVER_DUPLICATE = "DUPLICATE skips it.", Consequence.SKIPPED
     RESOLVER_UNSURE = "Otherwise {message} {fate}."
-    RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Outcome.PAUSES
+    RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Consequence.PAUSES
 
-    RETRIED = "After {errors}, the whole handler runs again, up to {times} in about {duration}.", Outcome.RUNS_AGAIN
+    RETRIED = "After {errors}, the whole handler runs again, up to {times} in about {duration}.", Consequence.RUNS_AGAIN
     EXHAUSTED = "Then, or after other errors, {message} {fate}."
     EXHAUSTED_BY_ANY = "Then {message} {fate}."
     EXHAUSTED_PAUSES = (
         "Then the trigger pauses until {resumption}, and tries again, so one message that always fails holds up all others.",
-        Outcome.PAUSES,
+        Consequence.PAUSES,
     )
     ERROR_PAUSES = (
         "After {errors}, the trigger pauses until {resumption}, and tries again, "
         "so one message that always fails holds up all others.",
-        Outcome.PAUSES,
+        Consequence.PAUSES,
     )
     OTHER_ERROR = "After other errors, {message} {fate}."
     NOT_RETRIED = "Without a retry, {message} {fate}."
-    BATCH_FAILS = "An error fails the whole batch.", Outcome.SHARED
-    BATCH_SPLITS = "A failed batch is rolled back, and each of its messages first runs again alone.", Outcome.RUNS_AGAIN
+    BATCH_FAILS = "An error fails the whole batch.", Consequence.SHARED
+    BATCH_SPLITS = "A failed batch is rolled back, and each of its messages first runs again alone.", Consequence.RUNS_AGAIN
     DOUBT_REPORTED = "After InDoubtError, {message} {fate}."
-    FAILURES_PAUSE = "After {count} in a row, the trigger pauses until {resumption}.", Outcome.PAUSES
+    FAILURES_PAUSE = "After {count} in a row, the trigger pauses until {resumption}.", Consequence.PAUSES
 
-    HANG_UNLIMITED = "The call has no time limit, so its message waits for ever.", Outcome.WAITS
+    HANG_UNLIMITED = "The call has no time limit, so its message waits for ever.", Consequence.WAITS
     HANG_ABANDONED = "After {duration}, {message} {fate}, but the call keeps running."
     HANG_CANCELLED = "After {duration}, the call is cancelled, and {message} {fate}."
-    HANG_RETRIED = "After {duration}, the call is cancelled, and treated like the errors that are tried again.", Outcome.RUNS_AGAIN
+    HANG_RETRIED = (
+        "After {duration}, the call is cancelled, and treated like the errors that are tried again.",
+        Consequence.RUNS_AGAIN,
+    )
     HANG_ON_THREAD = "If the call waits for a thread, which keeps running, {message} {fate}."
-    HANG_PAUSES = "A call that keeps running also pauses the trigger until {resumption}.", Outcome.PAUSES
-    HANG_LOCKS = "Until the call ends, its database locks can stop other work.", Outcome.WAITS
-    HANG_SPLITS = "If a batch hangs, each of its messages first runs again alone.", Outcome.RUNS_AGAIN
+    HANG_PAUSES = "A call that keeps running also pauses the trigger until {resumption}.", Consequence.PAUSES
+    HANG_LOCKS = "Until the call ends, its database locks can stop other work.", Consequence.WAITS
+    HANG_SPLITS = "If a batch hangs, each of its messages first runs again alone.", Consequence.RUNS_AGAIN
 
     INVALID = "Instead of running, {message} {fate}."
     INVALID_RETRIED = "The handler is not called, but retry covers this error. Afterwards {message} {fate}."
-    INVALID_PAUSES = "The handler is not called, but retry covers this error, so the trigger pauses.", Outcome.PAUSES
-    INVALID_KEY = "A message without {key} goes to {error_queue}.", Outcome.DEAD_LETTERED
+    INVALID_PAUSES = "The handler is not called, but retry covers this error, so the trigger pauses.", Consequence.PAUSES
+    INVALID_KEY = "A message without {key} goes to {error_queue}.", Consequence.DEAD_LETTERED
     OVER_LIMIT = "After {count} deliveries, {message} {fate} instead of running again."
 
-    OUTAGE_WAITS = "Messages wait until it is back.", Outcome.WAITS
-    OUTAGE_UNCHECKED = "{message} runs unchecked, even if it is a repeat.", Outcome.RUNS_AGAIN
+    OUTAGE_WAITS = "Messages wait until it is back.", Consequence.WAITS
+    OUTAGE_UNCHECKED = "{message} runs unchecked, even if it is a repeat.", Consequence.RUNS_AGAIN
     OUTAGE_DOUBTED = "Even if it is new, {message} {fate}."
-    LOSS_PARKED = "Parked messages are lost.", Outcome.LOST
-    LOSS_OUTBOX = "So are the outbox's unsent messages.", Outcome.UNSENT
-    LOSS_REPEAT = "Repeats run again.", Outcome.RUNS_AGAIN
+    LOSS_PARKED = "Parked messages are lost.", Consequence.LOST
+    LOSS_OUTBOX = "So are the outbox's unsent messages.", Consequence.UNSENT
+    LOSS_REPEAT = "Repeats run again.", Consequence.RUNS_AGAIN
     LOSS_REDELIVERY = "On a redelivery, {message} {fate}."
 
     STOP_RUNNING = "Running handlers get {duration}, then count as killed."
-    STOP_BUFFERED = "Buffered messages run or return to the broker.", Outcome.KEPT, Outcome.RUNS
-    STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Outcome.SHARED, Outcome.KEPT
-    STOP_UNSUBSCRIBED = "Buffered messages can be lost.", Outcome.LOST, Outcome.RUNS
-    STOP_DELIVERS_ALL = "Messages that were read ahead all finish first, however long that takes.", Outcome.RUNS
-    STOP_CUTS_SHORT = "Messages that were read ahead are lost unless they run in that time.", Outcome.LOST
-    STOP_DISCARDS = "Messages that were read ahead are discarded.", Outcome.LOST
+    STOP_BUFFERED = "Buffered messages run or return to the broker.", Consequence.KEPT, Consequence.RUNS
+    STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Consequence.SHARED, Consequence.KEPT
+    STOP_UNSUBSCRIBED = "Buffered messages can be lost.", Consequence.LOST, Consequence.RUNS
+    STOP_DELIVERS_ALL = "Messages that were read ahead all finish first, however long that takes.", Consequence.RUNS
+    STOP_CUTS_SHORT = "Messages that were read ahead are lost unless they run in that time.", Consequence.LOST
+    STOP_DISCARDS = "Messages that were read ahead are discarded.", Consequence.LOST
 
-    SENT_AGAIN = "They leave after the handler returns, so a rerun after a kill can repeat them.", Outcome.SENT_TWICE
+    SENT_AGAIN = "They leave after the handler returns, so a rerun after a kill can repeat them.", Consequence.SENT_TWICE
     SENT_PERHAPS = (
         "They leave after the handler returns, so a kill can lose them, and a rerun repeats them.",
-        Outcome.UNSENT,
+        Consequence.UNSENT,
     )
     SENT_IN_TRANSACTION = (
         "They are committed together with the acknowledgement, which needs transactions (depends on the broker).",
-        Outcome.SENT_ONCE,
+        Consequence.SENT_ONCE,
     )
     SENT_FROM_OUTBOX = (
         "They are stored when the handler returns, and then sent. A kill can send one twice, with the same uuid.",
-        Outcome.SENT_TWICE,
+        Consequence.SENT_TWICE,
     )
-    SENT_FROM_MEMORY = "They are stored in memory, so a kill loses the unsent ones.", Outcome.UNSENT
-    NEVER_SENT = "If a killed message does not run again, its messages are never sent.", Outcome.UNSENT
+    SENT_FROM_MEMORY = "They are stored in memory, so a kill loses the unsent ones.", Consequence.UNSENT
+    NEVER_SENT = "If a killed message does not run again, its messages are never sent.", Consequence.UNSENT
 
-    ORDER_NONE = "Messages can overtake each other.", Outcome.OVERTAKEN
-    ORDER_SERIAL = "One process keeps the order.", Outcome.IN_ORDER
-    ORDER_KEYED = "One process keeps the order for each {order_key}.", Outcome.IN_ORDER
-    ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Outcome.OVERTAKEN
+    ORDER_NONE = "Messages can overtake each other.", Consequence.OVERTAKEN
+    ORDER_SERIAL = "One process keeps the order.", Consequence.IN_ORDER
+    ORDER_KEYED = "One process keeps the order for each {order_key}.", Consequence.IN_ORDER
+    ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Consequence.OVERTAKEN
     ORDER_REPLICAS = (
         "Several processes keep it only with an exclusive queue, a single active consumer or JMSXGroupID (depends on the broker).",
-        Outcome.IN_ORDER,
-        Outcome.OVERTAKEN,
+        Consequence.IN_ORDER,
+        Consequence.OVERTAKEN,
     )
-    ORDER_NO_REPLICAS = "Several processes keep no order.", Outcome.OVERTAKEN
+    ORDER_NO_REPLICAS = "Several processes keep no order.", Consequence.OVERTAKEN
 
-    TOPIC_MISSED = "The trigger never gets the messages that are published meanwhile.", Outcome.LOST
-    TOPIC_KEPT = "The subscription {subscription} keeps the messages.", Outcome.KEPT
-    TOPIC_NOT_YET = "Those published before the worker's first start are lost.", Outcome.LOST
-    TOPIC_COPIES = "Each running process gets its own copy of {message}, and runs it.", Outcome.RUNS_AGAIN
+    TOPIC_MISSED = "The trigger never gets the messages that are published meanwhile.", Consequence.LOST
+    TOPIC_KEPT = "The subscription {subscription} keeps the messages.", Consequence.KEPT
+    TOPIC_NOT_YET = "Those published before the worker's first start are lost.", Consequence.LOST
+    TOPIC_COPIES = "Each running process gets its own copy of {message}, and runs it.", Consequence.RUNS_AGAIN
 
     READ_AHEAD_ON = (
         "On, unless the queue forbids it (depends on the broker). A kill loses up to {count} buffered non-persistent messages.",
-        Outcome.LOST,
+        Consequence.LOST,
     )
     READ_AHEAD_BY_QUEUE = (
-        "Off, unless an IBM MQ or embedded queue turns it on (depends on the broker). Then a kill loses non-persistent messages.",
-        Outcome.KEPT,
-        Outcome.LOST,
+        "Off, unless an IBM MQ or embedded queue turns it on (depends on the broker). "
+        "Then a kill or a stop can lose non-persistent messages.",
+        Consequence.KEPT,
+        Consequence.LOST,
     )
-    READ_AHEAD_OFF = "Off.", Outcome.KEPT
-    READ_AHEAD_NEEDS_OPT_IN = 'Off, because a trigger with a history also needs non_persistent="read_ahead".', Outcome.KEPT
-    READ_AHEAD_REFUSED = "Off, because {refusal}.", Outcome.KEPT
+    READ_AHEAD_OFF = "Off.", Consequence.KEPT
+    READ_AHEAD_NEEDS_OPT_IN = 'Off, because a trigger with a history also needs non_persistent="read_ahead".', Consequence.KEPT
+    READ_AHEAD_REFUSED = "Off, because {refusal}.", Consequence.KEPT
 
 
 @dataclass(frozen=True, slots=True)
 class Fate:
     """What becomes of a message. With several outcomes, `depends_on` names what chooses among them."""
 
-    outcomes: tuple[Outcome, ...]
+    outcomes: tuple[Consequence, ...]
     risks: tuple[Risk, ...] = ()
     depends_on: str = ""
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from jmsclient.cli.explanation import fates
 from jmsclient.cli.explanation.fates import Subject
-from jmsclient.cli.explanation.sentences import Fate, Mark, Outcome, Risk, Sentence, Statement, say
+from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk, Sentence, Statement, say
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
 from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.options import DefaultReadAhead
@@ -44,7 +44,7 @@ def _worker_killed(subject: Subject) -> Iterator[Statement]:
     trigger = subject.trigger
     fate = fates.after_kill(subject)
     yield Statement(Sentence.KILLED, fate)
-    if trigger.same_transaction and subject.is_checked and fate.outcomes == (Outcome.RUNS_AGAIN,):
+    if trigger.same_transaction and subject.is_checked and fate.outcomes == (Consequence.RUNS_AGAIN,):
         yield say(Sentence.KILLED_IN_TRANSACTION)
     if (size := max(trigger.batch, trigger.micro_batch)) > 1:
         yield say(Sentence.KILLED_IN_GROUP, count=size)
@@ -59,7 +59,7 @@ def _only_count_decides(subject: Subject) -> bool:
 
 def _resolver_asked(subject: Subject) -> Iterator[Statement]:
     statements = (statement for situation in _ASKING_SITUATIONS for statement in situation(subject))
-    if not any(Outcome.RESOLVED in statement.fate.outcomes for statement in statements):
+    if not any(Consequence.RESOLVED in statement.fate.outcomes for statement in statements):
         return
     yield say(Sentence.RESOLVER_NEW, Risk(Mark.TWICE, "resolver"))
     yield say(Sentence.RESOLVER_DUPLICATE)
@@ -129,7 +129,7 @@ def _invalid_body(subject: Subject) -> Iterator[Statement]:
         yield say(Sentence.INVALID_PAUSES, _PAUSE)
     elif has_body_parameter:
         yield Statement(Sentence.INVALID_RETRIED if is_retried else Sentence.INVALID, failed)
-    is_said = has_body_parameter and not is_retried and failed.outcomes == (Outcome.DEAD_LETTERED,)
+    is_said = has_body_parameter and not is_retried and failed.outcomes == (Consequence.DEAD_LETTERED,)
     if trigger.id_from is not None and not is_said:
         yield say(Sentence.INVALID_KEY)
 
@@ -151,7 +151,7 @@ def _history_down(subject: Subject) -> Iterator[Statement]:
         yield say(Sentence.OUTAGE_WAITS)
     else:
         fate = fates.during_outage(subject)
-        runs = fate.outcomes == (Outcome.RUNS_AGAIN,)
+        runs = fate.outcomes == (Consequence.RUNS_AGAIN,)
         yield say(Sentence.OUTAGE_UNCHECKED, *fate.risks) if runs else Statement(Sentence.OUTAGE_DOUBTED, fate)
 
 
@@ -196,7 +196,7 @@ def _outgoing_messages(subject: Subject) -> Iterator[Statement]:
         return
     killed = fates.after_kill(subject)
     if not (trigger.outbox or trigger.transacted):
-        if killed.outcomes == (Outcome.RUNS_AGAIN,):
+        if killed.outcomes == (Consequence.RUNS_AGAIN,):
             yield say(Sentence.SENT_AGAIN, Risk(Mark.TWICE, "transacted"))
         else:
             yield say(Sentence.SENT_PERHAPS, Risk(Mark.LOST, "outbox"), Risk(Mark.TWICE, "transacted"))
@@ -208,7 +208,7 @@ def _outgoing_messages(subject: Subject) -> Iterator[Statement]:
     else:
         yield say(Sentence.SENT_FROM_MEMORY, Risk(Mark.LOST, "history"), Risk(Mark.TWICE, "history"))
     losses = [risk for risk in killed.risks if risk.mark is Mark.LOST]
-    if Outcome.RESOLVED in killed.outcomes:
+    if Consequence.RESOLVED in killed.outcomes:
         losses.append(Risk(Mark.LOST, "resolver"))
     if losses:
         yield say(Sentence.NEVER_SENT, *losses)

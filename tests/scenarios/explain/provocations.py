@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from jmsclient import InDoubtError, Status, TransientError
-from jmsclient.cli.explanation.sentences import Mark, Outcome, Sentence, Statement
+from jmsclient.cli.explanation.sentences import Consequence, Mark, Sentence, Statement
 from jmsclient.testing.fixture.crash_steps import Crash
 from jmsclient.trigger.pipeline import history_outage
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
@@ -71,7 +71,7 @@ def check_pause(rig: Rig) -> Seen:
     if rig.configuration["on_retry_failure"] != "monitor":
         rig.trigger.resume()
     rig.until(lambda: rig.calls["later"] or rig.clock.advance(0 if rig.trigger.reason is None else 10))
-    return Seen(Outcome.PAUSES, BLOCKS)
+    return Seen(Consequence.PAUSES, BLOCKS)
 
 
 # -- repeats ------------------------------------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ def repeat_until_forgotten(rig: Rig, statement: Statement) -> Seen:
 
 def answered_repeat(rig: Rig, statement: Statement) -> Seen:
     seen = repeat(rig, statement)
-    return replace(seen, outcome=Outcome.ANSWERED) if rig.answered == ["b"] else seen
+    return replace(seen, outcome=Consequence.ANSWERED) if rig.answered == ["b"] else seen
 
 
 def repeat_after_restart(rig: Rig, _: Statement) -> Seen:
@@ -177,9 +177,9 @@ def kill_group(rig: Rig, statement: Statement) -> Seen:
 def shared(rig: Rig, labels: list[str]) -> Seen:
     if any(map(rig.keeps_returning, labels)):
         rig.until(lambda: all(rig.deliveries(label) > 1 for label in labels))
-        return Seen(Outcome.SHARED, BLOCKS)
+        return Seen(Consequence.SHARED, BLOCKS)
     first, *others = map(rig.seen, labels)
-    return replace(first, outcome=Outcome.SHARED) if all(seen.outcome is first.outcome for seen in others) else first
+    return replace(first, outcome=Consequence.SHARED) if all(seen.outcome is first.outcome for seen in others) else first
 
 
 # -- errors -------------------------------------------------------------------------------------------------------------
@@ -221,7 +221,7 @@ def count_retries(rig: Rig, statement: Statement) -> Seen:
     first, *retries = rig.calls["a"]
     assert len(retries) == statement.count
     assert 0.75 * statement.seconds <= retries[-1] - first <= statement.seconds + 2 * TIMEOUT
-    return Seen(Outcome.RUNS_AGAIN, TWICE)
+    return Seen(Consequence.RUNS_AGAIN, TWICE)
 
 
 def pause_after_error(rig: Rig, statement: Statement) -> Seen:
@@ -273,7 +273,7 @@ def exceed_limit(rig: Rig, statement: Statement) -> Seen:
     rig.send("a", KeyError)
     rig.until(lambda: rig.is_idle)
     assert len(rig.calls["a"]) == statement.count
-    return Seen(Outcome.DEAD_LETTERED) if rig.dead_letters()["a"] else Seen(Outcome.DROPPED, LOST)
+    return Seen(Consequence.DEAD_LETTERED) if rig.dead_letters()["a"] else Seen(Consequence.DROPPED, LOST)
 
 
 # -- hangs --------------------------------------------------------------------------------------------------------------
@@ -288,7 +288,7 @@ def hang_for_ever(rig: Rig, _: Statement) -> Seen:
     rig.release()
     rig.settle()
     assert not rig.events("a", "in_doubt", "handler_failed", "retrying")
-    return Seen(Outcome.WAITS, BLOCKS)
+    return Seen(Consequence.WAITS, BLOCKS)
 
 
 def time_out(rig: Rig, statement: Statement, step: str, *script: Any) -> None:
@@ -342,7 +342,7 @@ def hang_with_locks(rig: Rig, statement: Statement) -> Seen:
     time_out(rig, statement, HOLD)
     with closing(sqlite3.connect(rig.database, timeout=0)) as database, pytest.raises(sqlite3.OperationalError, match="locked"):
         database.execute("BEGIN IMMEDIATE")
-    return Seen(Outcome.WAITS, BLOCKS)
+    return Seen(Consequence.WAITS, BLOCKS)
 
 
 def hang_in_batch(rig: Rig, _: Statement) -> Seen:
@@ -371,12 +371,16 @@ def outage(rig: Rig, _: Statement, *, repeats: str | None = "a") -> Seen:
     def is_suspended() -> bool:
         return bool(rig.trigger.reason == history_outage.REASON)
 
-    rig.until(lambda: is_suspended() or rig.is_held_up or rig.is_parking or rig.events("b", "acknowledged"))
+    rig.until(lambda: is_suspended() or rig.is_held_up or rig.is_parking or rig.calls["b"] or rig.events("b", "acknowledged"))
     has_waited = is_suspended() and not rig.calls["b"]
     rig.is_history_down = False
     rig.settle()
     seen = rig.seen("b")
-    return replace(seen, outcome=Outcome.WAITS) if has_waited and seen.outcome in (Outcome.RUNS_AGAIN, Outcome.SKIPPED) else seen
+    return (
+        replace(seen, outcome=Consequence.WAITS)
+        if has_waited and seen.outcome in (Consequence.RUNS_AGAIN, Consequence.SKIPPED)
+        else seen
+    )
 
 
 outage_with_new_message = partial(outage, repeats=None)
@@ -386,7 +390,7 @@ def lose_parked(rig: Rig, _: Statement) -> Seen:
     rig.start(in_doubt=None)
     rig.send("a", InDoubtError)
     rig.settle()
-    assert rig.place("a") is Outcome.PARKED
+    assert rig.place("a") is Consequence.PARKED
     rig.stop()
     rig.lose_history()
     rig.restart()
@@ -416,7 +420,7 @@ def lose_claim(rig: Rig, _: Statement, *, noticed: bool = True) -> Seen:
 
 def lose_claim_unnoticed(rig: Rig, statement: Statement) -> Seen:
     seen = lose_claim(rig, statement, noticed=False)
-    assert seen.outcome is Outcome.RUNS_AGAIN
+    assert seen.outcome is Consequence.RUNS_AGAIN
     return seen
 
 
@@ -474,7 +478,7 @@ def stop_with_slow_backlog(rig: Rig, statement: Statement) -> Seen:
     rig.release()
     rig.stop(grace=None)
     if {"a", *BACKLOG} <= set(rig.succeeded):
-        return Seen(Outcome.RUNS)
+        return Seen(Consequence.RUNS)
     unstarted = [label for label in BACKLOG if label not in rig.succeeded]
     rig.restart()
     return buffer_outcome(rig, unstarted)
@@ -482,9 +486,9 @@ def stop_with_slow_backlog(rig: Rig, statement: Statement) -> Seen:
 
 def buffer_outcome(rig: Rig, labels: list[str]) -> Seen:
     places = {rig.place(label) for label in labels}
-    if Outcome.LOST in places:
-        return Seen(Outcome.LOST, LOST)
-    return Seen(Outcome.KEPT) if places == {Outcome.RUNS_AGAIN} else Seen(Outcome.SHARED)
+    if Consequence.LOST in places:
+        return Seen(Consequence.LOST, LOST)
+    return Seen(Consequence.KEPT) if places == {Consequence.RUNS_AGAIN} else Seen(Consequence.SHARED)
 
 
 def kill_with_buffer(rig: Rig, statement: Statement, *, queue_default: str | None = None) -> Seen:
@@ -499,7 +503,7 @@ def kill_with_buffer(rig: Rig, statement: Statement, *, queue_default: str | Non
     rig.release()
     rig.await_kill()
     rig.restart()
-    lost = [label for label in BACKLOG + further if rig.place(label) is Outcome.LOST]
+    lost = [label for label in BACKLOG + further if rig.place(label) is Consequence.LOST]
     assert statement.sentence is not Sentence.READ_AHEAD_ON or statement.count - 1 <= len(lost) <= statement.count
     return buffer_outcome(rig, BACKLOG)
 
@@ -509,9 +513,9 @@ kill_with_buffer_of_eager_queue = partial(kill_with_buffer, queue_default="yes")
 
 def queue_decides_read_ahead(rig: Rig, statement: Statement) -> Seen:
     with rig.fresh_copy() as usual:
-        assert kill_with_buffer(usual, statement).outcome is Outcome.KEPT
+        assert kill_with_buffer(usual, statement).outcome is Consequence.KEPT
     seen = kill_with_buffer_of_eager_queue(rig, statement)
-    assert seen.outcome is Outcome.LOST
+    assert seen.outcome is Consequence.LOST
     return seen
 
 
@@ -540,14 +544,14 @@ def invoices(rig: Rig) -> Seen:
     if len(sent) > 1:
         is_from_outbox = rig.configuration["sends"] == "outbox" and len(rig.calls["a"]) == 1
         assert not is_from_outbox or len({message.properties["uuid"] for message in sent}) == 1
-        return Seen(Outcome.SENT_TWICE, TWICE)
-    return Seen(Outcome.SENT_ONCE) if sent else Seen(Outcome.UNSENT, LOST)
+        return Seen(Consequence.SENT_TWICE, TWICE)
+    return Seen(Consequence.SENT_ONCE) if sent else Seen(Consequence.UNSENT, LOST)
 
 
 def kill_before_commit(rig: Rig, statement: Statement) -> Seen:
     seen = kill_after_send(rig, statement)
     has_completed = "a" in rig.succeeded
-    return Seen(Outcome.SENT_ONCE) if seen.outcome is (Outcome.SENT_ONCE if has_completed else Outcome.UNSENT) else seen
+    return Seen(Consequence.SENT_ONCE) if seen.outcome is (Consequence.SENT_ONCE if has_completed else Consequence.UNSENT) else seen
 
 
 def kill_before_handler_returns(rig: Rig, statement: Statement) -> Seen:
@@ -567,7 +571,7 @@ def retry_first_of_three(rig: Rig, statement: Statement) -> Seen:
     if statement.sentence is Sentence.ORDER_NONE:
         wait_until(lambda: rig.succeeded, message=rig.log)  # without skipping the delay, which a busy machine may need
     rig.settle()
-    return Seen(Outcome.IN_ORDER if rig.succeeded == ["a", "b", "c"] else Outcome.OVERTAKEN)
+    return Seen(Consequence.IN_ORDER if rig.succeeded == ["a", "b", "c"] else Consequence.OVERTAKEN)
 
 
 def set_first_aside(rig: Rig, _: Statement) -> Seen:
@@ -576,8 +580,8 @@ def set_first_aside(rig: Rig, _: Statement) -> Seen:
     rig.send("b", customer="a")
     rig.release()
     rig.settle()
-    assert rig.place("a") in (Outcome.PARKED, Outcome.DEAD_LETTERED)
-    return Seen(Outcome.OVERTAKEN if rig.succeeded == ["b"] else Outcome.IN_ORDER)
+    assert rig.place("a") in (Consequence.PARKED, Consequence.DEAD_LETTERED)
+    return Seen(Consequence.OVERTAKEN if rig.succeeded == ["b"] else Consequence.IN_ORDER)
 
 
 def second_process(rig: Rig, _: Statement) -> Seen:
@@ -587,7 +591,7 @@ def second_process(rig: Rig, _: Statement) -> Seen:
     for number in range(2 * BUFFER):
         rig.send(f"b{number}", customer="a")
     wait_until(lambda: rig.succeeded, message=rig.log)
-    return Seen(Outcome.OVERTAKEN)
+    return Seen(Consequence.OVERTAKEN)
 
 
 def publish_while_down(rig: Rig, _: Statement, *, has_run: bool = True) -> Seen:

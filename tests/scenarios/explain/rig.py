@@ -20,7 +20,7 @@ from typing import Any
 from unittest.mock import patch
 
 from jmsclient import Delivery, Message, Queue, Retry, Status, Topic, TriggerOptions, Worker
-from jmsclient.cli.explanation.sentences import Mark, Outcome
+from jmsclient.cli.explanation.sentences import Consequence, Mark
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event, subscribe
 from jmsclient.history import HistoryTransaction, entries, memory
@@ -62,7 +62,7 @@ class OwnError(Exception):
 class Seen:
     """What a provocation saw, and the marks that this deserves."""
 
-    outcome: Outcome
+    outcome: Consequence
     marks: frozenset[Mark] = frozenset()
 
 
@@ -374,25 +374,25 @@ class Rig:
         calls = sum(len(self.calls[each]) for each, key in self._keys.items() if key == self._keys[label])
         marks = {
             Mark.TWICE: calls > 1,
-            Mark.LOST: place in (Outcome.DROPPED, Outcome.LOST),
-            Mark.BLOCKS: self.is_paused or place is Outcome.KEEPS_RETURNING,
+            Mark.LOST: place in (Consequence.DROPPED, Consequence.LOST),
+            Mark.BLOCKS: self.is_paused or place is Consequence.KEEPS_RETURNING,
         }
-        outcome = Outcome.RESOLVED if label in self.asked and not self.looks_past_resolver else place
+        outcome = Consequence.RESOLVED if label in self.asked and not self.looks_past_resolver else place
         return Seen(outcome, frozenset(mark for mark, applies in marks.items() if applies))
 
-    def place(self, label: str) -> Outcome:
+    def place(self, label: str) -> Consequence:
         """Return where the message has ended. A dropped message was last seen by this worker, and a lost one was not."""
         parked = [] if self.history is None else [_label(_message_of(each)) for each in self.history.in_doubt()]
         findings = {
-            Outcome.KEEPS_RETURNING: self.keeps_returning(label),
-            Outcome.PARKED: label in parked,
-            Outcome.DEAD_LETTERED: label in self.dead_letters(),
-            Outcome.RUNS_AGAIN: label in self.succeeded,
-            Outcome.SKIPPED: self.events(label, "duplicate") or (label in self.asked and self.answer is Status.DUPLICATE),
-            Outcome.PAUSES: self.is_paused and not self.events(label, "acknowledged"),
-            Outcome.DROPPED: self.events(label),
+            Consequence.KEEPS_RETURNING: self.keeps_returning(label),
+            Consequence.PARKED: label in parked,
+            Consequence.DEAD_LETTERED: label in self.dead_letters(),
+            Consequence.RUNS_AGAIN: label in self.succeeded,
+            Consequence.SKIPPED: self.events(label, "duplicate") or (label in self.asked and self.answer is Status.DUPLICATE),
+            Consequence.PAUSES: self.is_paused and not self.events(label, "acknowledged"),
+            Consequence.DROPPED: self.events(label),
         }
-        return next((outcome for outcome, is_found in findings.items() if is_found), Outcome.LOST)
+        return next((outcome for outcome, is_found in findings.items() if is_found), Consequence.LOST)
 
     def dead_letters(self) -> Counter[str]:
         queue = self.configuration["error_destination"] or self.jms._broker.transport.error_destination

@@ -13,7 +13,7 @@ from jmsclient import Worker, connect
 from jmsclient.cli.config_checks import check_start
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.cli.explanation.lines import line_of
-from jmsclient.cli.explanation.sentences import Mark, Outcome, Sentence
+from jmsclient.cli.explanation.sentences import Consequence, Mark, Sentence
 from jmsclient.cli.explanation.situations import SITUATIONS
 from jmsclient.history import open_history
 from jmsclient.options import DefaultReadAhead
@@ -84,13 +84,13 @@ class Service:
     def outcomes(self, name, label):
         """Return the names of what became of a message. A dropped message looks like a lost one."""
         findings = [
-            (f"resolved {name} {label}\n" in self.second.text(), {Outcome.RESOLVED}),
-            ((name, label) in self.parked, {Outcome.PARKED}),
-            ((name, label) in self.dead_letters, {Outcome.DEAD_LETTERED}),
-            (f"ran {name} {label}\n" in self.first.text(), {Outcome.RUNS}),
-            (f"ran {name} {label}\n" in self.second.text(), {Outcome.RUNS_AGAIN if label == RUNNING else Outcome.KEPT}),
+            (f"resolved {name} {label}\n" in self.second.text(), {Consequence.RESOLVED}),
+            ((name, label) in self.parked, {Consequence.PARKED}),
+            ((name, label) in self.dead_letters, {Consequence.DEAD_LETTERED}),
+            (f"ran {name} {label}\n" in self.first.text(), {Consequence.RUNS}),
+            (f"ran {name} {label}\n" in self.second.text(), {Consequence.RUNS_AGAIN if label == RUNNING else Consequence.KEPT}),
         ]
-        return next((outcomes for is_found, outcomes in findings if is_found), {Outcome.LOST, Outcome.DROPPED})
+        return next((outcomes for is_found, outcomes in findings if is_found), {Consequence.LOST, Consequence.DROPPED})
 
     def check(self, situation, *, grace=None, outlasts_grace=True):
         """Compare each trigger's line with its messages. Return the outcomes of the sentences about buffered messages."""
@@ -102,16 +102,18 @@ class Service:
             said = {statement.sentence: set(statement.fate.outcomes) for statement in situation.statements(subject)}
             running = self.outcomes(name, RUNNING)
             about_running = set().union(*(said.pop(sentence, ()) for sentence in ABOUT_THE_RUNNING_MESSAGE))
-            assert running & (about_running if outlasts_grace else {Outcome.RUNS}), (name, running, line.text)
-            assert Mark.TWICE in line.marks or not running & {Outcome.RUNS_AGAIN, Outcome.RESOLVED}, (name, line)
+            assert running & (about_running if outlasts_grace else {Consequence.RUNS}), (name, running, line.text)
+            assert Mark.TWICE in line.marks or not running & {Consequence.RUNS_AGAIN, Consequence.RESOLVED}, (name, line)
 
-            about_buffered = set().union(*said.values()) or ({Outcome.LOST} if Outcome.LOST in about_running else {Outcome.KEPT})
+            about_buffered = set().union(*said.values()) or (
+                {Consequence.LOST} if Consequence.LOST in about_running else {Consequence.KEPT}
+            )
             for label in BUFFERED:
                 buffered = self.outcomes(name, label)
-                if buffered <= {Outcome.PARKED, Outcome.DEAD_LETTERED} and buffered <= about_running:
-                    buffered = {Outcome.SHARED}
+                if buffered <= {Consequence.PARKED, Consequence.DEAD_LETTERED} and buffered <= about_running:
+                    buffered = {Consequence.SHARED}
                 assert buffered & about_buffered, (name, label, buffered, line.text)
-                assert Mark.LOST in line.marks or Outcome.LOST not in buffered | running, (name, line)
+                assert Mark.LOST in line.marks or Consequence.LOST not in buffered | running, (name, line)
                 for sentence in said:
                     seen.setdefault(sentence, set()).update(buffered)
         return seen
@@ -129,8 +131,8 @@ def test_kill_ends_as_its_line_says(service, broker):
     service.finish()
     seen = service.check(SITUATION["kill"])
     if broker != "artemis":  # Artemis counts the deliveries after some kills, and not after others
-        assert seen[Sentence.KILLED_WITH_BUFFER] == {Outcome.SHARED}
-        assert service.outcomes("no_history", RUNNING) == {Outcome.DEAD_LETTERED}
+        assert seen[Sentence.KILLED_WITH_BUFFER] == {Consequence.SHARED}
+        assert service.outcomes("no_history", RUNNING) == {Consequence.DEAD_LETTERED}
 
 
 def test_stop_that_outlasts_the_grace_period_ends_as_its_line_says(service, broker):
@@ -140,8 +142,8 @@ def test_stop_that_outlasts_the_grace_period_ends_as_its_line_says(service, brok
     service.first.signal(signal.SIGTERM)
     service.finish()
     seen = service.check(SITUATION["stop"], grace=0.5)
-    assert seen[Sentence.STOP_RETURNED] == {Outcome.KEPT if broker == "artemis" else Outcome.SHARED}
-    assert Outcome.LOST in seen[Sentence.STOP_CUTS_SHORT]
+    assert seen[Sentence.STOP_RETURNED] == {Consequence.KEPT if broker == "artemis" else Consequence.SHARED}
+    assert Consequence.LOST in seen[Sentence.STOP_CUTS_SHORT]
 
 
 def test_graceful_stop_ends_as_its_line_says(service):
@@ -152,16 +154,16 @@ def test_graceful_stop_ends_as_its_line_says(service):
     RELEASE_FILE.touch()
     service.finish()
     seen = service.check(SITUATION["stop"], outlasts_grace=False)
-    assert seen[Sentence.STOP_DELIVERS_ALL] == {Outcome.RUNS}
-    assert Outcome.LOST in seen[Sentence.STOP_DISCARDS]
+    assert seen[Sentence.STOP_DELIVERS_ALL] == {Consequence.RUNS}
+    assert Consequence.LOST in seen[Sentence.STOP_DISCARDS]
 
 
 @pytest.mark.parametrize(
     ("queue", "properties", "outcome"),
     [
-        ("plain", {}, Outcome.OVERTAKEN),
-        ("q.exclusive", {}, Outcome.IN_ORDER),
-        ("grouped", {"JMSXGroupID": "one"}, Outcome.IN_ORDER),
+        ("plain", {}, Consequence.OVERTAKEN),
+        ("q.exclusive", {}, Consequence.IN_ORDER),
+        ("grouped", {"JMSXGroupID": "one"}, Consequence.IN_ORDER),
     ],
 )
 def test_only_the_broker_keeps_the_order_of_several_workers(artemis, queue, properties, outcome):
@@ -170,7 +172,7 @@ def test_only_the_broker_keeps_the_order_of_several_workers(artemis, queue, prop
 
     def handle(number: str) -> None:
         if number == "0":  # a slow call, unless another worker overtakes it
-            is_overtaken.wait(30 if outcome is Outcome.OVERTAKEN else 0.5)
+            is_overtaken.wait(30 if outcome is Consequence.OVERTAKEN else 0.5)
         handled.append(int(number))
         is_overtaken.set()
 
@@ -181,5 +183,5 @@ def test_only_the_broker_keeps_the_order_of_several_workers(artemis, queue, prop
         for number in range(20):
             connection.send(name, str(number), properties=properties)
         wait_until(lambda: len(handled) == 20)
-    assert (Outcome.IN_ORDER if handled == sorted(handled) else Outcome.OVERTAKEN) is outcome
+    assert (Consequence.IN_ORDER if handled == sorted(handled) else Consequence.OVERTAKEN) is outcome
     assert outcome in Sentence.ORDER_REPLICAS.outcomes
