@@ -67,7 +67,7 @@ def trace(
     for file in journals:
         if not os.path.isfile(file):
             raise ConfigurationError(f"--journal {file!r}: there is no such file")
-    message_trace = Trace([id, stored_id_from_listing(unescape(id)), *jms_ids(id)], triggers)
+    message_trace = Trace([id, stored_id_from_listing(unescape(id)), *jms_ids(id)], triggers, [namespace])
     message_trace.read_journals(journals)
     if url is not None:
         with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():

@@ -250,13 +250,13 @@ def test_commands_find_the_triggers_own_error_destinations(jmsclient: CommandLin
     settings = {"JMSCLIENT_URL": STORE, "JMSCLIENT_HISTORY": "sqlite:history.db"}
     jmsclient.write("jmsclient.toml", '[triggers.mails]\nerror_destination = "mails.failed"\n')
     letters = json_lines(jmsclient("dead-letters", "list", "--format", "json", **settings).stdout)
-    assert [letter["queue"] for letter in letters] == ["queue:///DLQ", "queue:///mails.failed", *["queue:///orders.failed"] * 2]
+    assert [letter["queue"] for letter in letters] == ["queue:///mails.failed", *["queue:///orders.failed"] * 2, "queue:///DLQ"]
     table = jmsclient("dead-letters", "list", "--limit", "3", **settings).stdout
-    assert (table.count("orders.failed"), table.count("queue:///")) == (1, 0)
-    assert "bad 1" in jmsclient("dead-letters", "show", letters[2]["id"], **settings).stdout
-    assert jmsclient("dead-letters", "retry", letters[2]["id"], **settings).returncode == 0
+    assert (table.count("orders.failed"), table.count("queue:///")) == (2, 0)
+    assert "bad 1" in jmsclient("dead-letters", "show", letters[1]["id"], **settings).stdout
+    assert jmsclient("dead-letters", "retry", letters[1]["id"], **settings).returncode == 0
     unattended = jmsclient("dead-letters", "drop", "--all", "--yes", **settings)
-    assert unattended.stdout == f"{letters[0]['id']} was deleted\n"
+    assert unattended.stdout == f"{letters[3]['id']} was deleted\n"
     assert "orders.failed is left unchanged" in unattended.stderr
     confirmed = jmsclient("dead-letters", "drop", "--all", stdin=b"y\n", **settings)
     assert "1 on mails.failed\n1 on orders.failed\nDelete 2 messages" in confirmed.stderr

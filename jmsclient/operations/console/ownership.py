@@ -38,6 +38,11 @@ class Ownership:
         """The service's name for display, or None if it has none."""
         return self._deployment.name if self._deployment.name in self._names else min(self._names, default=None)
 
+    @property
+    def names(self) -> frozenset[str]:
+        """The names that the service's dead letters record, as far as they are known."""
+        return self._names
+
     def read_names(self) -> None:
         """Add the histories' namespaces, which a worker records instead of its name. Raises the errors of `open_history`."""
         self._names |= {history.namespace for history in self._deployment.histories().values()} - {UNNAMED}

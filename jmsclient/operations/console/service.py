@@ -43,7 +43,7 @@ class ConsoleService:
         self._deployment = deployment
         self._overview = Overview(deployment, processes, destinations, letters, ownership)
         self._actions = ConsoleActions(deployment, processes, letters)
-        self.messages = MessageViews(deployment, self._overview, letters, self._actions, contents)
+        self.messages = MessageViews(deployment, self._overview, letters, self._actions, contents, ownership)
         self._closed = threading.Event()
         self._thread = self._start_sampler()
 

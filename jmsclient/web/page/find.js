@@ -18,7 +18,7 @@ export function findView() {
 			h("div", { class: "head" }, h("h1", null, list?.total ? pluralize(list.total, "message") : "Messages")),
 			messageRows(
 				(message) => hashFor("find", path[1], message.key),
-				(message) => [STATES[message.state][1], message.hint].filter(Boolean).join(", "),
+				(message) => [STATES[message.state][1], message.attribution?.owner === "other" && "another service", message.hint].filter(Boolean).join(", "),
 			),
 			...(list?.gaps ?? []).filter((gap) => !page.message?.gaps?.includes(gap)).map((gap) => h("p", { class: "none next" }, gap)),
 		],
