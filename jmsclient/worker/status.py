@@ -73,7 +73,7 @@ class ProcessStatus(TypedDict):
     """The status of one worker run.
 
     `owner` is the name of the process, as recorded in its claims. `warnings` holds the age in seconds and the text of each recent
-    warning.
+    warning, and a warning for each trigger that failures have suspended, which begins with `suspension_prefix`.
     """
 
     run: str
@@ -123,9 +123,22 @@ def status_of(run: ReportingRun) -> ProcessStatus:
         uptime=uptime,
         connected=run.connected,
         triggers=[_trigger_status(trigger) for trigger in list(run.triggers.values())],
-        warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
+        warnings=[(age, text) for age, text in latest_warnings() if age <= uptime] + _suspension_warnings(run),
         problems=run.problems(),
     )
+
+
+def suspension_prefix(trigger: str) -> str:
+    """Return the start of the warning that explains a trigger's suspension. Consoles of other releases look for this text."""
+    return f"trigger {trigger!r} stays suspended. "
+
+
+def _suspension_warnings(run: ReportingRun) -> list[tuple[float, str]]:
+    return [
+        (0.0, suspension_prefix(trigger.declaration.name) + explanation)
+        for trigger in list(run.triggers.values())
+        if (explanation := trigger.explain_suspension())
+    ]
 
 
 def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:

@@ -24,6 +24,7 @@ from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.triggers import TriggerMetrics
+from jmsclient.worker.status import suspension_prefix
 
 REFRESH_TIMEOUT = 0.4
 """Seconds to wait for a refresh before the previous result is used."""
@@ -216,7 +217,8 @@ def _recent_events(processes: Sequence[ProcessSnapshot], actions: Iterable[tuple
     lines = list(actions)
     for process in processes:
         lines.append((process.at - process.status["uptime"], f"Worker {process.name} started."))
-        lines += [(process.at - age, text) for age, text in process.status["warnings"]]
+        shown_as_problems = tuple(suspension_prefix(trigger["name"]) for trigger in process.status["triggers"])
+        lines += [(process.at - age, text) for age, text in process.status["warnings"] if not text.startswith(shown_as_problems)]
         if process.state == "dead":
             lines.append((process.at, f"Worker {process.name} died."))
     newest = {with_display_names(text): at for at, text in sorted(lines)}

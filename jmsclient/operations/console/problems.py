@@ -208,9 +208,8 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
         text = f"Its history is not responding. It resumes automatically.{cause}"
         yield Problem(key, "wrong", title, text, about=row_key, since=since, source="history")
     elif reason == "retry_failure":
-        yield Problem(
-            key, "wrong", title, "Its messages keep failing. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
-        )
+        explanation = trigger.get("suspension") or "Fix the cause, then resume it."
+        yield Problem(key, "wrong", title, f"Its messages keep failing. {explanation}", "Resume", act=resume, about=row_key)
     elif state != "enabled":
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
 

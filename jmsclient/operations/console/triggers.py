@@ -87,12 +87,14 @@ class TriggerMetrics:
         ]
         losses = [process.at - age for process, status in process_statuses if (age := status.get("history_lost")) is not None]
         buffers = {str(each): each for status in statuses for each in status.get("read_ahead", ())}
+        suspensions = (as_text(text) for process, _ in process_statuses if (text := process.suspension_of(name)))
         return {
             "key": name,
             "name": short_name(name),
             "destinations": [short_name(address) for address in worst_status["destinations"]],
             "state": worst_status["state"],
             "reason": worst_status["reason"],
+            "suspension": next(suspensions, None),
             "processes": len(statuses),
             "processes_in_state": sum(status["state"] == worst_status["state"] for status in statuses),
             "concurrency": sum(status["concurrency"] for status in statuses),

@@ -150,6 +150,8 @@ class LaneGroup:
     """A query for each lane of one destination. See `FlowControl.standstill`."""
     duplicate_waiters: DuplicateWaiters = field(default_factory=DuplicateWaiters)
     failure_streak: FailureStreak = field(default_factory=FailureStreak)
+    monitor_gave_up: threading.Event = field(default_factory=threading.Event)
+    """Set while the monitor has used up its `monitor_tries` for the current suspension."""
     paused_counts: dict[str | None, int] = field(default_factory=dict)
     overlap_warning: threading.Lock = field(default_factory=threading.Lock)
     """The lane that warns of overlapping message groups acquires this lock and keeps it, so that the trigger warns once."""
