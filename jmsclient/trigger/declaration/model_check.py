@@ -28,12 +28,12 @@ class ModelProblem(NamedTuple):
 def model_problems(declared: Mapping[str, Any]) -> Iterator[ModelProblem]:
     """Yield a problem for each incomplete model, given the arguments of a trigger's `Declaration`.
 
-    With a decoder or in a union, messages may never be validated against the model, so the problem is not fatal.
+    With a decoder, in a union or in an optional field, messages may never need the model, so the problem is not fatal.
     """
     for setting in _FUNCTIONS:
         for hint in _body_types(declared.get(setting)):
-            for problem, is_in_union in incomplete_models(hint):
-                is_fatal = setting in _CALLED_FOR_EACH_MESSAGE and declared.get("decode") is None and not is_in_union
+            for problem, is_optional in incomplete_models(hint):
+                is_fatal = setting in _CALLED_FOR_EACH_MESSAGE and declared.get("decode") is None and not is_optional
                 yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}; {_ADVICE}", is_fatal)
 
 

@@ -3,7 +3,7 @@
 import sys
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Annotated, ClassVar, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, ClassVar, Generic, NamedTuple, NotRequired, TypedDict, TypeVar
 
 import msgspec
 import pytest
@@ -61,6 +61,27 @@ class Note:
 
 
 @dataclass
+class Cart:
+    orders: list[Order] = field(default_factory=list)
+
+
+class Wish(TypedDict):
+    order: NotRequired[Order]
+
+
+class Offer(NamedTuple):
+    orders: tuple[Order, ...] = ()
+
+
+class Offers(TypedDict):
+    best: Offer
+
+
+class PackedCart(msgspec.Struct):
+    orders: list[Order] = []
+
+
+@dataclass
 class Unconverted:
     template: ClassVar[Order]
     order: Order = field(init=False)
@@ -105,7 +126,11 @@ def test_incomplete_model_stops_the_start_and_leaves_the_messages(hint, settings
 
 @pytest.mark.parametrize(
     ("hint", "settings"),
-    [(Order | None, {}), (Deferred | Order, {}), (Note, {}), (Order, {"decode": str}), (dict, {"resolver": taking(Order)})],
+    [
+        *((hint, {}) for hint in (Order | None, Deferred | Order, Shipment | None, Note, Cart, Wish, Offers, PackedCart)),
+        (Order, {"decode": str}),
+        (dict, {"resolver": taking(Order)}),
+    ],
 )
 def test_incomplete_model_that_messages_may_not_need_gets_a_warning(hint, settings, caplog):
     with worker_for(hint, **settings):
