@@ -143,3 +143,16 @@ def test_call_pings_once_unless_it_is_atomic(shop, pool, handler, expected, monk
     monkeypatch.setattr(pool, "check_connection", pings.append)
     shop.order(1)
     assert len(pings) == expected
+
+
+def test_decoder_of_an_atomic_batch_gets_a_working_connection(shop):
+    def decode(message):
+        Order.objects.count()
+        return message.body
+
+    def book(orders: list[str], _: HistoryTransaction):
+        Order.objects.bulk_create(Order(cents=cents) for cents in orders)
+
+    shop.start(book, batch=2, decode=decode)
+    end_connections()
+    shop.assert_further_orders_are_booked()

@@ -3,7 +3,7 @@
 import asyncio
 import pickle
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from subprocess import CalledProcessError
 
 import pytest
@@ -14,6 +14,7 @@ from jmsclient.history import HistoryTransaction
 from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import TestBroker
+from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.state.resolver_notes import ResolverNote, note_of
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -411,6 +412,129 @@ def test_error_in_on_duplicate_only_acknowledges_the_duplicate(service):
     with service.start(lambda: None, ["tea", "tea"], on_duplicate=answer):
         assert answered.wait(TIMEOUT)
     assert service.waiting("orders") == service.history.in_doubt("pay") == []
+
+
+# -- middleware that suppresses errors, stops and timeouts -----------------------------------------------------------------
+
+
+class Suppressing(Middleware):
+    def around_handler(self, call):
+        return suppress(Exception)
+
+
+@pytest.mark.parametrize("fail", [passes_it_and_raises_another, before_failed_cleanup])
+def test_suppressing_another_error_does_not_withdraw_it(service, fail):
+    with service.start(plain_handler(service, fail), middleware=[Suppressing()]):
+        assert service.wait_for_parked() == {"tea": "handler"}
+
+
+def test_middleware_cannot_suppress_what_a_batch_passed_to_fail(service):
+    handler = batch_handler(service, passes_it_for_all, shares_transaction=False)
+    with service.start(handler, ORDERS, middleware=[Suppressing()], **IN_BATCH):
+        assert service.wait_for_parked(3) == dict.fromkeys(ORDERS, "handler")
+
+
+def test_middleware_that_swallows_it_withdraws_it(service):
+    with service.start(plain_handler(service), middleware=[Suppressing()]) as worker:
+        wait_until(lambda: worker.triggers["pay"].counters["completed"])
+    assert service.history.in_doubt("pay") == service.waiting("receipts") == []
+
+
+def test_stop_parks_a_doubt_whose_handler_waits_for_the_broker(service, monkeypatch):
+    monkeypatch.setattr(HandlerTransaction, "is_in_session_call", lambda _: True)
+    release = threading.Event()
+
+    def pay(order: str, delivery: Delivery):
+        delivery.fail(InDoubtError(WHY))
+        service.runs.append(order)
+        release.wait(TIMEOUT)
+
+    with service.start(pay, transacted=True) as worker:
+        wait_until(lambda: service.runs)
+        worker.stop(0)
+    release.set()
+    assert {parked.id: parked.reason for parked in service.history.in_doubt("pay")} == {"tea": "handler"}
+
+
+def test_stop_waits_until_the_doubt_is_dead_lettered(service):
+    async def pay(order: str):
+        service.runs.append(order)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError as error:
+            raise InDoubtError(WHY) from error
+
+    with service.start(pay, in_doubt="dead_letter") as worker:
+        wait_until(lambda: service.runs)
+        worker.stop(0)
+    assert (len(service.waiting("errors")), service.waiting("orders")) == (1, [])
+
+
+def test_stop_during_an_outage_reports_the_unrecorded_doubt(service, caplog):
+    def loses_history(delivery):
+        service.history.is_down = True
+        raise InDoubtError(WHY)
+
+    with service.start(plain_handler(service, loses_history)) as worker:
+        wait_until(lambda: worker.triggers["pay"].counters["store_errors"])
+        worker.stop(0)
+    assert "the trigger stopped before the history could record that; it may run again" in caplog.text
+
+
+def test_unreadable_message_does_not_share_the_doubt_of_its_batch(service):
+    def pay(orders: list[dict]):
+        raise InDoubtError(WHY)
+
+    with service.start(pay, ['{"id": 1}', "no JSON"], batch=2, retry=None):
+        wait_until(lambda: service.waiting("errors"))
+        assert service.wait_for_parked() == {'{"id": 1}': "handler"}
+
+
+def test_on_duplicate_that_a_stop_cancels_is_released_despite_a_doubt(service):
+    async def pay(order: str): ...
+
+    async def answer(order: str):
+        try:
+            raise InDoubtError(WHY)
+        finally:
+            service.runs.append(order)
+            await asyncio.Event().wait()
+
+    with service.start(pay, ["tea", "tea"], on_duplicate=answer) as worker:
+        wait_until(lambda: service.runs)
+        worker.stop(0)
+    assert len(service.waiting("orders")) == 1
+
+
+def test_timeout_on_the_triggers_own_error_queue_is_not_parked(service):
+    release = threading.Event()
+
+    def pay(order: str):
+        service.runs.append(order)
+        release.wait(TIMEOUT)
+
+    with service.start(pay, timeout=0.05, in_doubt="dead_letter", error_destination="orders") as worker:
+        wait_until(lambda: worker.triggers["pay"].counters["in_doubt"])
+        release.set()
+    assert service.history.in_doubt("pay") == []
+
+
+def test_middleware_of_an_abandoned_call_gets_its_error(service):
+    release, seen = threading.Event(), []
+
+    class Watching(Middleware):
+        @contextmanager
+        def around_handler(self, call):
+            try:
+                yield
+            except BaseException as error:
+                seen.append(type(error).__name__)
+                raise
+
+    with service.start(lambda: release.wait(TIMEOUT) and None, timeout=0.05, middleware=[Watching()]):
+        service.wait_for_parked()
+        release.set()
+        assert wait_until(lambda: seen) == ["HandlerAbandonedError"]
 
 
 def test_error_can_be_pickled():

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any
 
+from jmsclient.errors import doubt_in
 from jmsclient.history.failures import is_ended_transaction
 from jmsclient.trigger.declaration.binding import BatchCall
 from jmsclient.trigger.delivery import Delivery, PendingMessage
@@ -101,7 +102,10 @@ class MessageArguments:
 
     def close(self) -> SendRequests:
         """Record that the handler has returned, and return the sends that it queued."""
-        token = self.items[0].token
+        item = self.items[0]
+        token = item.token
+        if self._delivery.failure is not None:
+            item.call.note_doubt(self._delivery.failure)
         return [(token, pending) for pending in self._delivery.mark_returned()]
 
     def raise_failure(self) -> None:
@@ -166,6 +170,6 @@ class BatchArguments:
         if not self.items:
             error = self._errors[self.members[0][0].token]
             for item, delivery in self.members:
-                if delivery.failure is error:
+                if delivery.failure is error and doubt_in(error) is None:  # middleware may then overrule it
                     del self._errors[item.token]
             raise error

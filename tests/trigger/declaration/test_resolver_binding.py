@@ -112,6 +112,14 @@ def test_decorator_without_wraps_keeps_the_request_and_warns_if_it_hides_a_body(
     assert ("add @functools.wraps" in caplog.text) is warns
 
 
+def test_decorator_without_wraps_may_hide_an_annotation_that_raises():
+    @dataclass
+    class Broken:
+        total: "functools.Missing"
+
+    assert bind_resolver(without_wraps(taking(Broken)), None, None)(REQUEST) is REQUEST
+
+
 def test_decorator_without_wraps_may_fill_further_parameters():
     def resolver(ledger, request):
         return request
