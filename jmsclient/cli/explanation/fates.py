@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk
 from jmsclient.destination import Topic
@@ -39,6 +39,11 @@ class Subject:
         """Return the decision on a broker whose queues have no default of their own."""
         trigger = self.trigger
         return decide_read_ahead(trigger, self.default_read_ahead, None, trigger.buffers[trigger.destination], capable=True)
+
+    @property
+    def may_read_ahead(self) -> bool:
+        """Whether read ahead is on, or a queue's default can turn it on."""
+        return self.read_ahead().used or replace(self, default_read_ahead=DefaultReadAhead.YES).read_ahead().used
 
     @property
     def is_taken(self) -> bool:

@@ -7,22 +7,24 @@ from collections.abc import Iterator
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.destination import Persistence, Topic
 from jmsclient.trigger.declaration.binding import is_async
-from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.worker.trigger_tables import DEFAULT_DEAD_LETTER_QUEUES
 
 ALWAYS = "the broker's own limits, failures and redelivery delays"
 EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
 
 
-def uncovered_kind(trigger: Declaration) -> str | None:
+def uncovered_kind(subject: Subject) -> str | None:
     """Name the trigger's kind if it has rules of its own, so that no line applies."""
+    trigger = subject.trigger
     if trigger.join is not None:
-        return "joins"
+        return "a trigger that joins messages"
     if trigger.destination.offset is not None:
-        return "streams"
+        return "a trigger on one of RabbitMQ's streams"
     error_queues = DEFAULT_DEAD_LETTER_QUEUES if trigger.error_destination is None else (trigger.error_destination,)
     if trigger.destination.address in (queue.address for queue in error_queues):
         return "a trigger on its own dead letter queue"
+    if trigger.destination.persistence is Persistence.NON and subject.may_read_ahead:
+        return "a destination with persistence=NON, whose read ahead can lose even persistent messages"
     return None
 
 
@@ -52,7 +54,5 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         "an error_destination that is a topic": isinstance(trigger.error_destination, Topic),
         '"redeliver" on a topic without a subscription, which some brokers cannot do': subject.is_live_feed and has_redeliveries,
         "the order within a batch after a kill or a partial failure": trigger.batch > 1 and trigger.serial,
-        "persistence=NON, with which read ahead can lose persistent messages too": subject.read_ahead().used
-        and trigger.destination.persistence is Persistence.NON,
     }
     return (gap for gap, applies in gaps.items() if applies)

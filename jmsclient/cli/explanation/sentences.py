@@ -58,7 +58,7 @@ PHRASES = {
     Consequence.DEAD_LETTERED: "goes to {error_queue}",
     Consequence.DROPPED: "is dropped",
     Consequence.LOST: "is lost",
-    Consequence.KEEPS_RETURNING: "keeps returning until the broker or max_deliveries removes it, perhaps never",
+    Consequence.KEEPS_RETURNING: "keeps returning, unless the broker or max_deliveries removes it",
 }
 """The words for `{fate}`, for each outcome that a sentence can leave open."""
 
@@ -82,9 +82,9 @@ class Sentence(Enum):
     KILLED = "{message} {fate}."
     KILLED_IN_TRANSACTION = "Its SQL is rolled back, but its other effects stay.", Consequence.RUNS_AGAIN
     KILLED_IN_GROUP = "That can affect {count} messages per handler.", Consequence.SHARED
-    KILLED_WITH_BUFFER = "Buffered messages can count as killed too (depends on the broker).", Consequence.SHARED, Consequence.KEPT
+    KILLED_WITH_BUFFER = "The same can happen to buffered messages (depends on the broker).", Consequence.SHARED, Consequence.KEPT
 
-    RESOLVER_NEW = "NEW runs the message, even if a request of an earlier run is only late.", Consequence.RUNS_AGAIN
+    RESOLVER_NEW = "NEW runs the message, although a request of the earlier run may still arrive.", Consequence.RUNS_AGAIN
     RESOLVER_DUPLICATE = "DUPLICATE skips it.", Consequence.SKIPPED
     RESOLVER_UNSURE = "Otherwise {message} {fate}."
     RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Consequence.PAUSES
@@ -102,7 +102,7 @@ class Sentence(Enum):
         Consequence.PAUSES,
     )
     OTHER_ERROR = "After other errors, {message} {fate}."
-    NOT_RETRIED = "Without a retry, {message} {fate}."
+    NOT_RETRIED = "No retry is set, so {message} {fate}."
     BATCH_FAILS = "An error fails the whole batch.", Consequence.SHARED
     BATCH_SPLITS = "A failed batch is rolled back, and each of its messages first runs again alone.", Consequence.RUNS_AGAIN
     DOUBT_REPORTED = "After InDoubtError, {message} {fate}."
@@ -112,7 +112,7 @@ class Sentence(Enum):
     HANG_ABANDONED = "After {duration}, {message} {fate}, but the call keeps running."
     HANG_CANCELLED = "After {duration}, the call is cancelled, and {message} {fate}."
     HANG_RETRIED = (
-        "After {duration}, the call is cancelled, and treated like the errors that are tried again.",
+        "After {duration}, the call is cancelled, and is tried again as after a temporary error.",
         Consequence.RUNS_AGAIN,
     )
     HANG_ON_THREAD = "If the call waits for a thread, which keeps running, {message} {fate}."
@@ -124,11 +124,11 @@ class Sentence(Enum):
     INVALID_RETRIED = "The handler is not called, but retry covers this error. Afterwards {message} {fate}."
     INVALID_PAUSES = "The handler is not called, but retry covers this error, so the trigger pauses.", Consequence.PAUSES
     INVALID_KEY = "A message without {key} goes to {error_queue}.", Consequence.DEAD_LETTERED
-    OVER_LIMIT = "After {count} deliveries, {message} {fate} instead of running again."
+    OVER_LIMIT = "Beyond the delivery limit of {count}, {message} {fate} instead of running again."
 
     OUTAGE_WAITS = "Messages wait until it is back.", Consequence.WAITS
     OUTAGE_UNCHECKED = "{message} runs unchecked, even if it is a repeat.", Consequence.RUNS_AGAIN
-    OUTAGE_DOUBTED = "Even if it is new, {message} {fate}."
+    OUTAGE_DOUBTED = "Even a new message is In Doubt, so {message} {fate}."
     LOSS_PARKED = "Parked messages are lost.", Consequence.LOST
     LOSS_OUTBOX = "So are the outbox's unsent messages.", Consequence.UNSENT
     LOSS_REPEAT = "Repeats run again.", Consequence.RUNS_AGAIN
@@ -138,7 +138,10 @@ class Sentence(Enum):
     STOP_BUFFERED = "Buffered messages run or return to the broker.", Consequence.KEPT, Consequence.RUNS
     STOP_RETURNED = "Returned messages can count as killed too (depends on the broker).", Consequence.SHARED, Consequence.KEPT
     STOP_UNSUBSCRIBED = "Buffered messages can be lost.", Consequence.LOST, Consequence.RUNS
-    STOP_DELIVERS_ALL = "Messages that were read ahead all finish first, however long that takes.", Consequence.RUNS
+    STOP_DELIVERS_ALL = (
+        "Messages that were read ahead all finish first, however long that takes, so a kill before then loses them.",
+        Consequence.RUNS,
+    )
     STOP_CUTS_SHORT = "Messages that were read ahead are lost unless they run in that time.", Consequence.LOST
     STOP_DISCARDS = "Messages that were read ahead are discarded.", Consequence.LOST
 
@@ -159,8 +162,8 @@ class Sentence(Enum):
     NEVER_SENT = "If a killed message does not run again, its messages are never sent.", Consequence.UNSENT
 
     ORDER_NONE = "Messages can overtake each other.", Consequence.OVERTAKEN
-    ORDER_SERIAL = "One process keeps the order.", Consequence.IN_ORDER
-    ORDER_KEYED = "One process keeps the order for each {order_key}.", Consequence.IN_ORDER
+    ORDER_SERIAL = "A single process keeps the order.", Consequence.IN_ORDER
+    ORDER_KEYED = "A single process keeps the order for each {order_key}.", Consequence.IN_ORDER
     ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Consequence.OVERTAKEN
     ORDER_REPLICAS = (
         "Several processes keep it only with an exclusive queue, a single active consumer or JMSXGroupID (depends on the broker).",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import fields, replace
+from dataclasses import fields
 from typing import NamedTuple
 
 from jmsclient.cli.explanation import fates
@@ -11,7 +11,6 @@ from jmsclient.cli.explanation.fates import Subject
 from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk, Sentence, Statement, say
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
 from jmsclient.errors import HandlerTimeoutError, MessageFormatError
-from jmsclient.options import DefaultReadAhead
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
@@ -175,7 +174,7 @@ def _worker_stops(subject: Subject) -> Iterator[Statement]:
     risks = tuple(Risk(risk.mark, "grace") for risk in killed.risks)
     discards = subject.trigger.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
     if subject.is_taken and not discards and subject.grace is None:
-        yield say(Sentence.STOP_DELIVERS_ALL)
+        yield say(Sentence.STOP_DELIVERS_ALL, Risk(Mark.LOST, "readAheadAllowed"))
         return
     yield Statement(Sentence.STOP_RUNNING, Fate(killed.outcomes, risks), seconds=grace)
     if subject.is_taken and discards:
@@ -245,7 +244,7 @@ def _read_ahead(subject: Subject) -> Iterator[Statement]:
     if decision.used:
         size = trigger.buffers[trigger.destination].read_ahead_messages
         yield say(Sentence.READ_AHEAD_ON, loss, Risk(Mark.LOST, "read_ahead_messages"), count=size)
-    elif replace(subject, default_read_ahead=DefaultReadAhead.YES).read_ahead().used:
+    elif subject.may_read_ahead:
         yield say(Sentence.READ_AHEAD_BY_QUEUE, loss)
     elif trigger.destination.read_ahead_allowed is not ReadAheadAllowed.YES:
         yield say(Sentence.READ_AHEAD_OFF)
