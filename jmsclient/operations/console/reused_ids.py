@@ -21,7 +21,7 @@ _SENTENCES = {
     "running": "The first message with this id is still running, or waits for another attempt.",
     "interrupted": "The first message with this id was interrupted, and may be partly processed.",
     "joined": "The first message with this id has joined its set.",
-    "unknown": "The outcome of the first message with this id is no longer known.",
+    "unknown": "The outcome of the first message with this id is not known.",
 }
 _UNFINISHED = {State.FAILED: "dead_lettered", State.IN_DOUBT: "parked", State.RETRYING: "running", State.JOINED: "joined"}
 
