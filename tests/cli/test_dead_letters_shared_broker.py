@@ -95,3 +95,16 @@ def test_trace_names_the_service_and_follows_its_key_only_from_a_topic(broker, o
     steps = json_lines(broker.run(f"trace {id_} {options} --format json")[1])
     assert steps[-1]["service"] == "billing"
     assert any(step["what"] == "is completed" for step in steps) == is_same_message
+
+
+def test_drop_refuses_another_services_sender_id(broker):
+    broker.fail("billing", {ORIGINAL_ID: "ID:AMQP_ULONG:90"})
+    assert (broker.run("dead-letters drop 90 --yes --namespace returns")[0], broker.left()) == (2, ["billing"])
+
+
+def test_list_begins_with_the_named_queue(broker, tmp_path):
+    (tmp_path / "jmsclient.toml").write_text('[destinations.DLQ]\nname = "returns.dead"')
+    broker.connection.send("DLQ", "a")  # this connection read its settings before the file existed
+    broker.fail("returns", {}, "returns.dead")
+    printed = broker.run("dead-letters list --queue DLQ --limit 1 --format json")[1]
+    assert [row["service"] for row in json_lines(printed)] == ["returns"]

@@ -59,3 +59,13 @@ def test_problem_says_whether_the_monitor_still_runs(open_shop, tries, phrase):
     shop = open_shop(suspend_after=1, monitor=lambda: False, options=TriggerOptions(monitor_interval=0.05, monitor_tries=tries))
     shop.send("17", fails="no vat")
     assert phrase in wait_for_explanation(shop, phrase)["triggers"][0]["suspension"]
+
+
+def test_last_error_outlasts_the_reopening_that_free_does(open_shop):
+    shop = open_shop(suspend_after=1)
+    shop.send("17", fails="no vat")
+    shop.poll("now", lambda now: "no vat" in (now["triggers"][0]["suspension"] or ""))
+    trigger = shop.worker.triggers["book"]
+    trigger.disable()
+    trigger._enable("test", suspended=trigger._lane_group.suspended)
+    assert "no vat" in trigger.explain_suspension()

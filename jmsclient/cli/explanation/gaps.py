@@ -39,6 +39,10 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         f"middleware ({', '.join(own_middleware)}), which can hide or replace errors": own_middleware,
         "messages without a uuid or message id, which the history cannot check": trigger.history is not None
         and trigger.id_from is None,
+        "a restart after history_ttl, which reruns a killed message": trigger.durable,
+        "the order of messages without a key": trigger.order_key is not None and not trigger.serial,
+        'the order under on_error="redeliver", which depends on the broker': trigger.on_error == "redeliver"
+        and (trigger.serial or trigger.order_key is not None),
         "failed commits and database conflicts, which can run the handler again": trigger.transacted or trigger.same_transaction,
         "an async handler that blocks its event loop, which timeout cannot cancel": trigger.timeout is not None
         and is_async(trigger.function),
