@@ -428,6 +428,12 @@ def test_suppressing_another_error_does_not_withdraw_it(service, fail):
         assert service.wait_for_parked() == {"tea": "handler"}
 
 
+@pytest.mark.parametrize("fail", [raises, passes_it])
+def test_suppressing_an_inner_middlewares_error_does_not_withdraw_it(service, fail):
+    with service.start(plain_handler(service, fail), middleware=[Suppressing(), Translating(KeyError())]):
+        assert service.wait_for_parked() == {"tea": "handler"}
+
+
 def test_middleware_cannot_suppress_what_a_batch_passed_to_fail(service):
     handler = batch_handler(service, passes_it_for_all, shares_transaction=False)
     with service.start(handler, ORDERS, middleware=[Suppressing()], **IN_BATCH):
