@@ -77,6 +77,28 @@ class Offers(TypedDict):
     best: Offer
 
 
+class Row(tuple):
+    """Has the `_fields` of a named tuple, but no `_field_defaults`."""
+
+    _fields = ("content",)
+    content: int
+
+    def __new__(cls, content):
+        return super().__new__(cls, (content,))
+
+
+class OrderRow(Row):
+    content: Order
+
+
+class Table(TypedDict):
+    row: Row
+
+
+class OrderTable(TypedDict):
+    row: OrderRow
+
+
 class PackedCart(msgspec.Struct):
     orders: list[Order] = []
 
@@ -109,6 +131,7 @@ def worker_for(hint, **settings):
     ("hint", "settings"),
     [
         *((hint, {}) for hint in (Order, Basket, Envelope[Order], XmlOrder, PackedOrder, PackedBasket, Index, Shipment)),
+        (OrderTable, {}),
         (Annotated[Order, "note"], {}),
         (list[Order], {"batch": 5}),
         (dict, {"id_from": taking(Order)}),
@@ -138,7 +161,7 @@ def test_incomplete_model_that_messages_may_not_need_gets_a_warning(hint, settin
 
 
 @pytest.mark.filterwarnings("ignore:.*cannot be converted")
-@pytest.mark.parametrize("hint", [Deferred, Unconverted])
+@pytest.mark.parametrize("hint", [Deferred, Unconverted, Table])
 def test_usable_type_gets_no_warning(hint, caplog):
     with worker_for(hint):
         assert "cannot be resolved" not in caplog.text
