@@ -434,6 +434,20 @@ def test_suppressing_an_inner_middlewares_error_does_not_withdraw_it(service, fa
         assert service.wait_for_parked() == {"tea": "handler"}
 
 
+def test_middleware_that_reports_it_after_the_commit_leaves_the_message_completed(service, caplog):
+    class Late(Middleware):
+        @contextmanager
+        def around_handler(self, call):
+            yield
+            raise InDoubtError(WHY)
+
+    handler = plain_handler(service, lambda delivery: None)
+    with service.start(handler, transacted=True, middleware=[Translating(KeyError()), Late()]) as worker:
+        wait_until(lambda: worker.triggers["pay"].counters["completed"])
+    assert (len(service.waiting("receipts")), service.history.in_doubt("pay")) == (1, [])
+    assert "middleware failed after the commit, so the message stays completed" in caplog.text
+
+
 def test_middleware_cannot_suppress_what_a_batch_passed_to_fail(service):
     handler = batch_handler(service, passes_it_for_all, shares_transaction=False)
     with service.start(handler, ORDERS, middleware=[Suppressing()], **IN_BATCH):

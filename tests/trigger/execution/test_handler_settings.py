@@ -228,6 +228,23 @@ def test_middleware_can_fail_a_call_or_suppress_its_error_only_before_the_commit
     assert (len(jms.dead_letters), len(jms.messages("out"))) == (dead, sent)
 
 
+@contextmanager
+def exiting_on_error():
+    try:
+        yield
+    except ZeroDivisionError:
+        raise SystemExit from None
+
+
+@each_kind
+@pytest.mark.parametrize(
+    ("inner", "handle"), [(failing_afterwards, echo), (exiting_on_error, lambda delivery: (echo(delivery), 1 / 0))]
+)
+def test_suppressing_an_inner_middlewares_error_completes_the_message_without_its_sends(jms, kind, inner, handle):
+    run(jms, worker_of(kind, handle, middleware=[Using(lambda: suppress(BaseException)), Using(inner)]), "a")
+    assert jms.dead_letters == jms.messages("out") == jms.messages("in") == []
+
+
 def test_async_middleware_can_make_an_error_transient(jms):
     run(
         jms,
