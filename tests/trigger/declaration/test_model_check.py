@@ -88,6 +88,7 @@ class Row(tuple):
 
 
 class OrderRow(Row):
+    _field_defaults = None
     content: Order
 
 
