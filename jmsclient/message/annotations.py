@@ -28,6 +28,16 @@ def is_dataclass(hint: Any) -> bool:
     return isinstance(class_of(hint), type) and dataclasses.is_dataclass(class_of(hint))
 
 
+def has_default(field: dataclasses.Field[Any]) -> bool:
+    """Return whether a dataclass field has a default value or a default factory."""
+    return field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
+
+
+def is_named_tuple(hint: Any) -> bool:
+    """Return whether `hint` is a tuple class with named fields, with or without type arguments."""
+    return is_subclass(hint, tuple) and hasattr(class_of(hint), "_fields")
+
+
 def is_typed_dict(hint: Any) -> bool:
     """Return whether `hint` is a TypedDict. Unlike `typing.is_typeddict`, this also recognizes those of `typing_extensions`."""
     return is_subclass(hint, dict) and hasattr(class_of(hint), "__required_keys__")
