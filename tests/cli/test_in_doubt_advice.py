@@ -9,7 +9,7 @@ from jmsclient.cli.main import main
 from jmsclient.history import open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-from jmsclient.trigger.state.resolver_notes import ResolverNote, with_note
+from jmsclient.trigger.state.doubt_notes import DoubtNote, with_note
 from tests.support.cli import STORE, json_lines
 from tests.support.waiting import wait_until
 
@@ -33,7 +33,7 @@ def park(reason, source="uuid"):
     envelope = encode(PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", timestamp=1.0))
     if source == "activation":
         envelope = len(envelope).to_bytes(4) + envelope
-    envelope = with_note(envelope, source, ResolverNote(reason="handler", asked_because=None, text=TEXT))
+    envelope = with_note(envelope, source, DoubtNote(reason="handler", asked_because=None, text=TEXT))
     with open_history(HISTORY) as history:
         history.park("queue:///orders", "17", source=source, token="t", envelope=envelope, reason=reason)
 

@@ -8,7 +8,7 @@ from jmsclient import connect
 from jmsclient.history import open_history
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-from jmsclient.trigger.state.resolver_notes import ResolverNote, with_note
+from jmsclient.trigger.state.doubt_notes import DoubtNote, with_note
 from tests.support.cli import STORE, json_lines
 from tests.support.waiting import TIMEOUT
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.rule("TR-34")
 Q = "queue:///orders"
 HISTORY = ("--history", "sqlite:history.db")
 TEXT = "[red]payment 77\x1b[2J\r is pending"
-NOTE = ResolverNote(reason="resolver", asked_because="abandoned", text=TEXT)
+NOTE = DoubtNote(reason="resolver", asked_because="abandoned", text=TEXT)
 
 
 def park(folder, source="uuid", note=NOTE):

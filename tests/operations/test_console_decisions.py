@@ -5,7 +5,7 @@ import pytest
 from jmsclient import InDoubtError, TriggerOptions
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-from jmsclient.trigger.state.resolver_notes import ResolverNote, with_note
+from jmsclient.trigger.state.doubt_notes import DoubtNote, with_note
 from jmsclient.trigger.state.work_item import separate_id
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import HOSTILE, Shop
@@ -57,7 +57,7 @@ def test_page_shows_the_handlers_text_and_what_each_decision_does(doubting_handl
 
 
 def test_join_set_has_the_handlers_text(shop):
-    note = ResolverNote(reason="handler", asked_because=None, text="booked?\x1b")
+    note = DoubtNote(reason="handler", asked_because=None, text="booked?\x1b")
     envelope = with_note(len(copy()).to_bytes(4) + copy(), "activation", note)
     shop.history.park("book", "17", source="activation", token="t", envelope=envelope, reason="handler")
     message = details(shop, "activation")

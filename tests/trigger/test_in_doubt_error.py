@@ -15,7 +15,7 @@ from jmsclient.history.failures import DatabaseDisconnectedError
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.execution.transaction import HandlerTransaction
-from jmsclient.trigger.state.resolver_notes import ResolverNote, note_of
+from jmsclient.trigger.state.doubt_notes import DoubtNote, note_of
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-34")
@@ -179,7 +179,7 @@ def handler_in_lost_transaction(service, fail):
 def test_message_is_parked_with_the_text_and_without_its_sends(service, create_handler, fail):
     with service.start(create_handler(service, fail)):
         assert service.wait_for_parked() == {"tea": "handler"}
-    assert note_of(service.history.in_doubt("pay")[0]) == ResolverNote(reason="handler", asked_because=None, text=WHY)
+    assert note_of(service.history.in_doubt("pay")[0]) == DoubtNote(reason="handler", asked_because=None, text=WHY)
     assert service.runs == ["tea"]
     assert service.waiting("receipts") == service.waiting("orders") == service.waiting("errors") == service.history.rows == []
 

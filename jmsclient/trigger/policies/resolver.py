@@ -18,7 +18,7 @@ from jmsclient.trigger.decision import (
     InDoubtReason,
 )
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.resolver_notes import ResolverNote, storable_text
+from jmsclient.trigger.state.doubt_notes import DoubtNote, storable_text
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 NOT_AWAITED_TEXT = (
@@ -36,7 +36,7 @@ def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision:
     emit = context.log.emit_throttled if is_routine else context.log.emit
 
     def keep_note(reason: InDoubtReason, text: str | None) -> None:
-        item.resolver_note = ResolverNote(reason=reason, asked_because=pending_decision.reason, text=storable_text(text))
+        item.doubt_note = DoubtNote(reason=reason, asked_because=pending_decision.reason, text=storable_text(text))
 
     def report_failure(name: InDoubtReason, text: str, error: BaseException | None = None) -> InDoubt:
         context.counters.resolver_errors += 1

@@ -11,17 +11,17 @@ from jmsclient.history import open_history
 from jmsclient.history.commands import Claim, Decide, Join, split_frames
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.message.envelope import decode, encode, replace_resolver_note
+from jmsclient.message.envelope import decode, encode, replace_doubt_note
 from jmsclient.message.unreadable import readable
 from jmsclient.testing import TestBroker
+from jmsclient.trigger.state.doubt_notes import DoubtNote, note_of, with_note
 from jmsclient.trigger.state.parked_sends import outgoing_of, with_outgoing
-from jmsclient.trigger.state.resolver_notes import ResolverNote, note_of, with_note
 from tests.support.history import history, mariadb, mysql_url, postgresql, postgresql_url, valkey_url  # noqa: F401
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-34")
 PENDING = "payment 77 is pending"
-NOTE = ResolverNote(reason="resolver", asked_because="abandoned", text=PENDING)
+NOTE = DoubtNote(reason="resolver", asked_because="abandoned", text=PENDING)
 CONTENT = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination="queue:///orders", timestamp=1.0)
 
 
@@ -105,7 +105,7 @@ def refuse(request):
 def test_parked_copy_has_the_resolvers_text(sqlite, resolver, reason, text):
     with after_crash(sqlite, resolver):
         parked = wait_for_parked(sqlite, reason)
-    assert note_of(parked) == ResolverNote(reason=reason, asked_because="abandoned", text=text)
+    assert note_of(parked) == DoubtNote(reason=reason, asked_because="abandoned", text=text)
     assert decode(parked.envelope).properties() == {"uuid": "17"}
 
 
@@ -186,6 +186,6 @@ def test_note_of_another_reason_is_ignored():
 
 
 @pytest.mark.parametrize("source", ["uuid", "activation"])
-@pytest.mark.parametrize("envelope", [b"", b"JM", b"JM\x01\0\0\0\x02[]", replace_resolver_note(encode(CONTENT), {"text": 5})])
+@pytest.mark.parametrize("envelope", [b"", b"JM", b"JM\x01\0\0\0\x02[]", replace_doubt_note(encode(CONTENT), {"text": 5})])
 def test_damaged_copy_has_no_note(envelope, source):
     assert note_of(parked_copy(envelope, source)) is None
