@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
-from typing import Any
+from typing import Any, Self
 
 from jmsclient.errors import doubt_in
 from jmsclient.history.failures import is_ended_transaction
@@ -60,8 +60,8 @@ class WorkBatch:
                 item.call = CallRecord()
                 item.call.context = self.call.context
                 item.call.fail(errors[item.token])
-                if error is not None and item.token not in self.unreadable:  # a raised doubt concerns the whole call
-                    item.call.note_doubt(self.call.doubt)
+                if error is not None and self.call.doubt is not None and item.token not in self.unreadable:
+                    item.call.fail(self.call.doubt)  # a raised doubt concerns the whole call
                 jobs.append(item)
                 continue
             if not remaining.items:
@@ -100,12 +100,14 @@ class MessageArguments:
         """The message and its delivery."""
         return ((self.items[0], self._delivery),)
 
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that the handler passed to `Delivery.fail`, if any."""
+        return self._delivery.failure
+
     def close(self) -> SendRequests:
         """Record that the handler has returned, and return the sends that it queued."""
-        item = self.items[0]
-        token = item.token
-        if self._delivery.failure is not None:
-            item.call.note_doubt(self._delivery.failure)
+        token = self.items[0].token
         return [(token, pending) for pending in self._delivery.mark_returned()]
 
     def raise_failure(self) -> None:
@@ -116,6 +118,8 @@ class MessageArguments:
 
 class BatchArguments:
     """The arguments of a batch call. `items` excludes the messages that have failed individually."""
+
+    failure = None  # an error that is passed to `Delivery.fail` concerns only its own message
 
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
@@ -173,3 +177,29 @@ class BatchArguments:
                 if delivery.failure is error and doubt_in(error) is None:  # middleware may then overrule it
                     del self._errors[item.token]
             raise error
+
+
+Arguments = MessageArguments | BatchArguments
+
+
+class HandlerRun:
+    """A `with` block around the handler itself, which closes its arguments and notes its doubt, however the handler ends.
+
+    The doubt is noted at once, because a failed rollback or a stop may fail the call with another error.
+    """
+
+    __slots__ = ("_arguments", "_call", "requests")
+
+    def __init__(self, call: CallRecord, arguments: Arguments) -> None:
+        self._call = call
+        self._arguments = arguments
+        self.requests: SendRequests
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self.requests = self._arguments.close()
+        for reported in (self._arguments.failure, error):
+            if reported is not None:
+                self._call.note_doubt(reported)
