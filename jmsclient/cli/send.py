@@ -21,7 +21,7 @@ from jmsclient.jms.connection import core_of
 from jmsclient.jms.sending.outgoing import SendOptions
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
-from jmsclient.message.text_codec import BOM
+from jmsclient.message.text_codec import decode_text
 
 BATCH_SIZE = 500
 """The number of messages per `send_many` call.
@@ -193,24 +193,22 @@ def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str |
     if kind == "bytes":
         return data, MessageKind.BYTES, None
     try:
-        text = data.decode()
-    except UnicodeDecodeError as error:
-        raise ConfigurationError(f"the body is not UTF-8 text ({error}); send it with --kind bytes") from error
+        text = decode_text(data, None, None, default="utf-8")
+    except MessageFormatError as error:
+        raise ConfigurationError(f"the body is not UTF-8 text ({error.__cause__}); send it with --kind bytes") from error
     if kind == "text":
         return text, MessageKind.TEXT, None
     try:
-        value = json.loads(text.removeprefix(BOM), parse_constant=_reject_constant)
+        value = json.loads(text, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
         problem = f"{error.msg} at character {error.pos + 1}" if isinstance(error, json.JSONDecodeError) else str(error)
         if kind is not None:
             raise ConfigurationError(f"the body is not valid JSON ({problem})") from error
-        if text.lstrip(f"{BOM}'\" \t\r\n").startswith(("{", "[")):
+        if text.lstrip("'\" \t\r\n").startswith(("{", "[")):
             echo(f"warning: the body is not valid JSON ({problem}), so it is sent as text; --kind json refuses it", err=True)
         return text, MessageKind.TEXT, None
     if kind is None or kind == "json":
-        return (
-            (text.removeprefix(BOM), MessageKind.TEXT, JSON) if isinstance(value, dict | list) else (text, MessageKind.TEXT, None)
-        )
+        return text, MessageKind.TEXT, JSON if isinstance(value, dict | list) else None
     expected_type, name = (dict, "object") if kind == "map" else (list, "array")
     if not isinstance(value, expected_type):
         raise ConfigurationError(f"the body is a JSON {type(value).__name__}; --kind {kind} takes a JSON {name}")

@@ -14,8 +14,7 @@ from typing import IO, TypeVar
 
 from jmsclient.cli.output import echo
 from jmsclient.errors import ConfigurationError, JmsClientError, MessageFormatError
-from jmsclient.message.text_codec import BOM
-from jmsclient.system.text_files import as_text
+from jmsclient.system.text_files import lines_of
 
 M = TypeVar("M")
 BatchSender = Callable[[list[M]], Iterable[str]]
@@ -57,8 +56,8 @@ def send_lines(
 
 def _copy(path: str, target: IO[str]) -> None:
     try:
-        with sys.stdin.buffer if path == "-" else open(path, "rb") as file, as_text(file) as text:
-            target.writelines(text)
+        with sys.stdin.buffer if path == "-" else open(path, "rb") as file:
+            target.writelines(lines_of(file))
     except OSError as error:
         raise ConfigurationError(f"cannot read the file {path!r}: {error.strerror}") from None
     except UnicodeError:
@@ -72,13 +71,13 @@ def _indented_objects(file: IO[str]) -> list[str] | None:
         return None
     file.seek(0)
     try:
-        return _split_values(file.read().removeprefix(BOM))
+        return _split_values(file.read())
     except (ValueError, RecursionError) as error:
         raise ConfigurationError(f"the file is not valid JSON ({error}). Nothing was sent") from error
 
 
 def _non_blank_lines(file: IO[str]) -> Iterator[str]:
-    return (text for line in file if (text := line.removeprefix(BOM).strip()))
+    return (text for line in file if (text := line.strip()))
 
 
 def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
@@ -105,7 +104,7 @@ def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
         if not is_array_of_objects:
             return None
     file.seek(0)
-    return _split_array(file.read().removeprefix(BOM))
+    return _split_array(file.read())
 
 
 def _split_array(text: str) -> list[str]:
@@ -129,8 +128,7 @@ def _split_values(text: str) -> list[str]:
 
 def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], M], *, allows_text: bool) -> Iterator[tuple[int, M]]:
     for number, line in enumerate(texts, 1):
-        # Any line may start with a byte order mark if several files were concatenated.
-        text = line.removeprefix(BOM).removesuffix("\n")
+        text = line.removesuffix("\n")
         if text.strip():
             try:
                 yield number, parse(text)

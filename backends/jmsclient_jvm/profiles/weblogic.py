@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import jpype
+from cachetools import LRUCache
 
 from jmsclient.destination import Destination
 from jmsclient.errors import DestinationPausedError, JmsClientError
@@ -34,8 +35,8 @@ class WebLogicProfile(Profile):
     own_ids = r"ID:\w?<[-\d.]+>"
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # guards changes to `_received`
-        self._received: dict[Destination, Any] = {}
+        self._lock = threading.Lock()  # guards `_received`
+        self._received: LRUCache[Destination, Any] = LRUCache(_MAX_RECEIVED_DESTINATIONS)
         """The Java destinations of recently received reply addresses.
 
         Their names are not JNDI names, so they cannot be looked up.
@@ -75,7 +76,9 @@ class WebLogicProfile(Profile):
         return jpype.JClass("javax.naming.InitialContext")(jpype.java.util.Hashtable(dict(environment))) if environment else None
 
     def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
-        if (received := self._received.get(destination)) is not None:
+        with self._lock:
+            received = self._received.get(destination)
+        if received is not None:
             return received
         if context is not None and _is_jndi_name(destination):
             destination = replace(destination, jndi=True)
@@ -108,8 +111,6 @@ class WebLogicProfile(Profile):
         translated = super().python_destination(destination, is_queue=is_queue)
         with self._lock:
             self._received[translated] = destination
-            if len(self._received) > _MAX_RECEIVED_DESTINATIONS:
-                del self._received[next(iter(self._received))]
         return translated
 
     def prepare_send(self, producer: Any, message: Any, properties: Mapping[str, Any]) -> None:

@@ -57,7 +57,8 @@ class DjangoWorker(Worker):
         if (running := self.triggers.get(trigger)) is None:  # the worker is starting
             return None
         declaration = running.declaration
-        begins_first = declaration.batch == 1 and len(declaration.middleware) == 1 and declaration.same_transaction
+        has_project_middleware = any(layer is not self._connections for layer in declaration.middleware)
+        begins_first = declaration.same_transaction and declaration.batch == 1 and not has_project_middleware
         return history_alias(declaration.history.display_url) if begins_first and declaration.history is not None else None
 
     def _relays_outbox(self) -> bool:

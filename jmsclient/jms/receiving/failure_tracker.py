@@ -7,9 +7,10 @@ message has succeeded in between and another message then fails. This module doe
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass
 from types import TracebackType
+
+from cachetools import LRUCache
 
 from jmsclient.concurrency.backoff import backoff_delay
 from jmsclient.transport.contract import Arrival
@@ -44,17 +45,15 @@ class FailureTracker:
     def __init__(self) -> None:
         self.ongoing_errors: set[_ErrorKey] = set()
         """The errors that were reported since the last success. The caller clears this set when a message succeeds."""
-        self._failure_counts: OrderedDict[str, int] = OrderedDict()
+        self._failure_counts: LRUCache[str, int] = LRUCache(MAX_TRACKED_MESSAGES)
         self._errors_with_traceback: set[_ErrorKey] = set()
 
     def record(self, arrival: Arrival, error: BaseException) -> Failure:
         """Count a failure of a message, and return its redelivery delay and how to log it."""
         message_id = arrival.content.message_id
-        earlier_failures = arrival.delivery_count - 1 if message_id is None else self._failure_counts.pop(message_id, 0)
+        earlier_failures = arrival.delivery_count - 1 if message_id is None else self._failure_counts.get(message_id, 0)
         if message_id is not None:
             self._failure_counts[message_id] = earlier_failures + 1
-            if len(self._failure_counts) > MAX_TRACKED_MESSAGES:
-                self._failure_counts.popitem(last=False)
         error_key = (type(error), *_raise_location(error.__traceback__))
         is_new = earlier_failures <= 0 and error_key not in self.ongoing_errors
         with_traceback = is_new and error_key not in self._errors_with_traceback

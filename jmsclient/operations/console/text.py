@@ -18,11 +18,11 @@ def pluralize(count: int, singular: str, plural: str | None = None) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """Format a duration in the largest suitable unit, such as `3 min`."""
-    for size, unit in ((86400, "d"), (3600, "h"), (60, "min"), (1, "s")):
-        if seconds >= size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds * 1000:.{int(seconds < 0.01)}f} ms"
+    """Format a duration in the largest unit of which it has at least two, such as `90 s` or `2.5 minutes`."""
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{round(seconds / size, 1):g} {unit}"
+    return f"{seconds * 1000:.3g} ms" if 0 < seconds < 0.9995 else f"{round(seconds, 1):g} s"
 
 
 def short_name(address: str) -> str:
