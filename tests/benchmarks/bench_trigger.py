@@ -1,6 +1,6 @@
 """Compares a trigger that has a Redis history with hand-written redis-py loops and with the history's Lua script alone.
 
-The handlers do nothing, and the messages wait on an embedded broker. This file starts a Redis server without persistence. It also
+The handlers do nothing, and the messages wait on an embedded broker. This file starts a Redis server without fsync. It also
 compares the cost of a duplicate with the cost of a new message.
 """
 
@@ -39,7 +39,8 @@ def redis_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = int(free.getsockname()[1])
     folder = tempfile.mkdtemp(prefix="bench-redis-")
-    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", folder]
+    command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", folder]
+    command += ["--appendonly", "yes", "--appendfsync", "no"]
     server = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def end() -> None:

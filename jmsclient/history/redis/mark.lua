@@ -5,6 +5,7 @@
 --   l   the time of the last data loss, or 0 after `history trust`; claims are cautious for their history_ttl after it
 --   a   equal to l if the history is known to have existed before that time; otherwise it may just be new
 --   t   the time of the last `history trust`
+--   p   a placeholder that is rewritten before the wait for a parked message's replica
 --   wN  a write stamp: the time of the latest write by the processes that chose the number N
 -- Replication keeps the order of writes. So a server that has a process's latest stamp has all its entries, unless they expired,
 -- were evicted or were deleted on purpose. The remaining fields matter only if replicas confirm writes:

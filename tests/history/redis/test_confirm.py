@@ -106,7 +106,7 @@ def test_fsync_support_depends_on_server_version(product: str, version: str, is_
 def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "everysec", program="valkey-server")
     with open_history(f"{server.url}?confirm=fsync") as history:
-        history.check(strict=True)
+        history.check()
         claim = history.claim(TRIGGER, "1")
         history.complete(TRIGGER, "1", token=claim.token)
     server.restart()  # kills the server first
@@ -118,7 +118,7 @@ def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
 
 @pytest.mark.rule("TR-51")
 def test_fsync_without_appendonly_raises_history_unavailable(start_redis: Start) -> None:
-    with open_history(f"{start_redis(program='valkey-server').url}?confirm=fsync") as history:
+    with open_history(f"{start_redis('--appendonly', 'no', program='valkey-server').url}?confirm=fsync") as history:
         history.check()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=fsync: .*appendonly"):
             history.claim(TRIGGER, "1")

@@ -50,7 +50,7 @@ def test_documented_acl_permissions_are_sufficient(start_redis: Start, compact: 
     with open_history(
         f"redis://worker:p%40ss%2Fword@127.0.0.1:{server.port}/3?confirm=replicas(1)&compact={compact}", operation_timeout=20
     ) as history:
-        history.check(strict=True)
+        history.check()
         run_all_operations(history)
     with open_history(server.url) as anonymous, pytest.raises(HistoryUnavailableError, match="Authentication"):
         anonymous.claim(TRIGGER, "1")
@@ -198,7 +198,7 @@ def test_cluster_supports_all_history_operations(cluster: list[RedisServer], com
     with open_history(
         cluster_url(cluster).replace("//", "//worker:secret@") + f"?compact={compact}", namespace=f"all-{compact}"
     ) as history:
-        history.check(strict=True)
+        history.check()
         run_all_operations(history)
 
 
@@ -336,7 +336,7 @@ def test_unreachable_cluster_raises_history_unavailable() -> None:
             with pytest.raises(HistoryUnavailableError) as raised:
                 call()
             assert "s3cret" not in str(raised.value)
-        history.check(strict=True)
+        history.check()
 
 
 @pytest.mark.rule("TR-53")

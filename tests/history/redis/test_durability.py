@@ -1,4 +1,4 @@
-"""Tests the warnings about a Redis server that has lost data, or would lose data in a restart."""
+"""Tests the warnings about a Redis server that has lost data."""
 
 import pytest
 
@@ -12,14 +12,6 @@ pytestmark = pytest.mark.real
 def _check_at_each_poll(monkeypatch):
     monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
     monkeypatch.setattr("jmsclient.history.redis.durability.CHECK_INTERVAL", 0)
-
-
-@pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--appendonly", "yes"), 0), (("--save", "3600 1"), 0)])
-def test_server_without_persistence_gets_one_warning(start_redis, events, options, warnings):
-    with open_history(start_redis(*options).url) as history:
-        history.check()
-        history.decided("orders")
-    assert len(named(events, "history_not_persistent")) == warnings
 
 
 def test_each_idle_history_reports_data_loss_once(start_redis, events):
@@ -36,7 +28,7 @@ def test_each_idle_history_reports_data_loss_once(start_redis, events):
 
 def test_continuing_evictions_are_reported_once(start_redis, events):
     server = start_redis("--maxmemory-policy", "volatile-lru")
-    with open_history(server.url) as history:
+    with open_history(f"{server.url}?may_forget=yes") as history:
         history.check()
         assert named(events, "history_evicted") == []
         for name in "12":

@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from jmsclient import Worker
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import Claim, State, open_history
 from jmsclient.history.redis.store import RedisHistory
-from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
 from tests.support.history import trust
 from tests.support.recorded import named
@@ -29,8 +28,8 @@ EVICTING = ("--maxmemory-policy", "allkeys-lru")
 # -- eviction (TR-52) -------------------------------------------------------------------------------------------------
 
 
-def test_eviction_policy_causes_one_warning_at_startup(start_redis: Start, events: list[Event]) -> None:
-    url = start_redis(*EVICTING).url
+def test_accepted_eviction_policy_causes_one_warning_at_startup(start_redis: Start, events: list[Event]) -> None:
+    url = f"{start_redis(*EVICTING).url}?may_forget=yes"
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
         ran: list[str] = []
@@ -49,23 +48,10 @@ def test_eviction_policy_causes_one_warning_at_startup(start_redis: Start, event
     assert "noeviction" in warning.text
 
 
-def test_strict_trigger_refuses_to_start_with_eviction_policy(start_redis: Start) -> None:
-    url = start_redis(*EVICTING).url
-    with ScriptedBackend() as backend:
-        worker = Worker(backend.url, history=url)
-        worker.trigger("queue:///orders", options=TriggerOptions(strict=True))(ignore_message)
-        with pytest.raises(ConfigurationError, match="maxmemory-policy is allkeys-lru"):
-            worker.start()
-
-
-def ignore_message(body: str) -> None:
-    """Accept any message and do nothing."""
-
-
 @pytest.mark.rule("TR-52")
-def test_noeviction_policy_passes_strict_check(start_redis: Start, events: list[Event]) -> None:
+def test_noeviction_policy_passes_the_check(start_redis: Start, events: list[Event]) -> None:
     with open_history(start_redis("--appendonly", "yes").url) as history:
-        history.check(strict=True)
+        history.check()
         history.claim(TRIGGER, "1")
     assert [event.name for event in events if event.name.startswith("history_") and event.name != "history_lost"] == []
 
@@ -103,7 +89,7 @@ def test_unreadable_policy_is_reported_once_without_error(start_redis: Start, ev
     server.execute("ACL", "SETUSER", "worker", "on", ">s3cret", *rights, "+persist", "+zadd", "+zrem", "+sadd", "+srem")
     with open_history(f"redis://worker:s3cret@127.0.0.1:{server.port}/0") as history:
         for _ in range(2):
-            history.check(strict=True)
+            history.check()
         claim = history.claim(TRIGGER, "1")
         history.complete(TRIGGER, "1", token=claim.token)
         entry = history.lookup(TRIGGER, "1")
@@ -118,7 +104,7 @@ def test_server_down_at_startup_is_not_a_configuration_error(start_redis: Start)
     server = start_redis()
     server.stop()
     with open_history(server.url) as history:
-        history.check(strict=True)
+        history.check()
         with pytest.raises(HistoryUnavailableError):
             history.claim(TRIGGER, "1")
 
@@ -157,7 +143,7 @@ LOSSES = {
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("how", LOSSES)
 def test_data_loss_puts_history_in_cautious_mode(how: str, start_redis: Start, events: list[Event]) -> None:
-    server = start_redis()
+    server = start_redis("--appendonly", "no")
     with open_trusted(server.url) as history, open_trusted(server.url) as other:
         assert not claim(history, "1", 2).cautious
         LOSSES[how](server)

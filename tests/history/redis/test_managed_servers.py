@@ -4,11 +4,11 @@ import pytest
 import redis
 from redis.auth.token import SimpleToken
 
+from jmsclient import ConfigurationError
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
 from jmsclient.history.redis import RedisHistory
 from tests.support.environment import free_port
-from tests.support.recorded import named
 from tests.support.servers.redis import retry_until
 
 pytestmark = pytest.mark.real
@@ -63,9 +63,9 @@ def test_busy_connection_sends_a_renewed_token(start_redis, monkeypatch):
         assert b"user=renewed" in server.execute("CLIENT", "LIST")
 
 
-def test_resp3_client_counts_compact_entries_and_warns_about_persistence(start_redis, events):
-    with RedisHistory(redis.Redis("127.0.0.1", start_redis().port, protocol=3), compact=True) as history:
-        history.check()
+def test_resp3_client_counts_compact_entries_and_reads_the_servers_settings(start_redis):
+    with RedisHistory(redis.Redis("127.0.0.1", start_redis("--appendonly", "no").port, protocol=3), compact=True) as history:
+        with pytest.raises(ConfigurationError, match="--appendonly yes"):
+            history.check()
         history.complete("orders", "1", token=history.claim("orders", "1").token)
         assert (history.statistics(), history.size().ids) == ({"completed": 1}, 1)
-    assert len(named(events, "history_not_persistent")) == 1

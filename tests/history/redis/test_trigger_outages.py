@@ -107,15 +107,15 @@ def test_message_delivered_during_redis_restart_runs_once(shop: Shop, start_redi
         wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         assert shop.ran == ["before", "m1"]
         assert worker.triggers[QUEUE].pipeline.suspended is None
-    # The restarted server lost its data, so the second `new` event has `history_lost` set.
+    # The restarted server may have lost data, so the second `new` event has `history_lost` set.
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, True]
     assert shop.check_journal().findings == []
 
 
 @pytest.mark.rule("TR-50")
 def test_completion_is_recorded_after_restart_loses_entry(shop: Shop, start_redis: Start, events: list[Event]) -> None:
-    server = start_redis()
-    shop.url = trusted_url(server)
+    server = start_redis("--appendonly", "no")
+    shop.url = f"{trusted_url(server)}?may_forget=yes"
     shop.in_handler = lambda body: server.stop() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open() as worker:
         shop.deliver("m1")

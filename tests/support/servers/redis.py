@@ -32,13 +32,14 @@ def valkey_server() -> str | None:
 
 
 class RedisServer:
-    """A Redis server process. `options` are alternating redis.conf names and values, such as "--appendonly", "yes"."""
+    """A Redis server process. `options` are alternating redis.conf names and values, such as "--appendonly", "no"."""
 
     def __init__(self, folder: Path, *options: str, program: str = "redis-server", port: int | None = None) -> None:
         self.port = port or free_port()
         self.folder = folder / str(self.port)
         self.folder.mkdir(parents=True, exist_ok=True)
-        settings = {"--bind": "127.0.0.1", "--dir": str(self.folder), "--port": str(self.port), "--save": "", "--appendonly": "no"}
+        settings = {"--bind": "127.0.0.1", "--dir": str(self.folder), "--port": str(self.port), "--save": ""}
+        settings |= {"--appendonly": "yes", "--appendfsync": "no"}  # the cheapest persistence that a worker accepts
         settings.update(zip(options[::2], options[1::2], strict=True))
         self._command = [program, *(part for pair in settings.items() for part in pair)]
         self.process: subprocess.Popen[bytes] | None = None
