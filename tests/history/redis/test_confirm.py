@@ -118,7 +118,7 @@ def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
 
 @pytest.mark.rule("TR-51")
 def test_fsync_without_appendonly_raises_history_unavailable(start_redis: Start) -> None:
-    with open_history(f"{start_redis('--appendonly', 'no', program='valkey-server').url}?confirm=fsync") as history:
+    with open_history(f"{start_redis('--appendonly', 'no', program='valkey-server').url}?confirm=fsync&may_forget=yes") as history:
         history.check()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=fsync: .*appendonly"):
             history.claim(TRIGGER, "1")
