@@ -58,7 +58,7 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
 
 def _problem_line(problem: Json, now: float) -> Text:
     symbol, style = LEVELS[problem["level"]]
-    age = ("" if problem.get("since_known", True) else "at least ") + format_duration(max(1, now - problem["since"]))
+    age = ("" if problem["since_known"] else "at least ") + format_duration(max(1, now - problem["since"]))
     return Text.assemble(
         (symbol + printable(problem["title"]), style),
         (f" ({age}) ", "dim"),
@@ -96,7 +96,7 @@ def _destination_row(destination: Json) -> list[str]:
     if lower_bound := destination.get("messages_at_least"):
         numbers[0] = f"at least {lower_bound:,}"
     kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
-    subscriptions = ", ".join(destination.get("subscriptions", ()))
+    subscriptions = ", ".join(destination["subscriptions"])
     name = display_name(destination["name"]) + (f" ({subscriptions})" if subscriptions else "")
     return [name, _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
@@ -111,7 +111,7 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
         running,
         longest,
         _format_number(trigger["rate"]),
-        _format_number(trigger.get("duplicates")),  # an older console leaves it out
+        _format_number(trigger["duplicates"]),
         *latencies,
         _format_number(trigger["kept"] + trigger["taken"]),
     ]

@@ -109,12 +109,12 @@ def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0
 
 
 def _row(status: dict[str, Any]) -> list[str]:
-    buffers = "; ".join(f"{each['policy']}, up to {each['limit']}" for each in status.get("read_ahead", ()))
+    buffers = "; ".join(f"{each['policy']}, up to {each['limit']}" for each in status["read_ahead"])
     return [
         display_name(status["name"]),
         status["state"],
         status["reason"] or "-",
         *(f"{status['counters'][name]:.0f}" for name in COUNTER_COLUMNS),
-        str(status.get("discarded", "-")),
-        buffers or ("off" if "read_ahead" in status else "-"),
+        str(status["discarded"]),
+        buffers or "off",
     ]

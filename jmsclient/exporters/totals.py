@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import Protocol
 
 from jmsclient.concurrency.standstill import Standstill
+from jmsclient.outbox.relay import Relay
 from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.trigger.state.counters import NAMES
@@ -59,7 +60,6 @@ BUFFER_DESCRIPTIONS = {
     "purged": "Messages purged from the prefetch buffer",
     "expired": "Messages that expired in the prefetch buffer",
     "discarded": "Read-ahead messages discarded without delivery",
-    "refused": "Fetched messages refused without delivery",
     "requests_sent": "Requests for more messages sent to the broker",
     "taken": "Messages acknowledged on arrival by read ahead",
     "granted": "Messages requested from the broker and not yet received",
@@ -82,6 +82,14 @@ class HasTriggers(Protocol):
     def triggers(self) -> Mapping[str, RunningTrigger]:
         """The running triggers, by name."""
 
+    @property
+    def relays(self) -> Mapping[str, Relay]:
+        """The running outbox relays, by trigger name."""
+
+    @property
+    def connected(self) -> bool:
+        """Whether the worker is connected to its broker."""
+
 
 def totals(worker: HasTriggers) -> dict[str, dict[str, float]]:
     """Return each running trigger's counters since it started, by trigger name. Thread-safe."""
@@ -94,7 +102,7 @@ def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
     A relay that cannot count its messages is left out, because an old number or a zero would wrongly clear an alert.
     """
     gauges = {}
-    for trigger, relay in list(getattr(worker, "relays", {}).items()):
+    for trigger, relay in list(worker.relays.items()):
         if not relay.counted:
             continue
         gauges[trigger] = {
@@ -111,7 +119,7 @@ def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]
         for name, trigger in list(worker.triggers.items())
         for kind, standstill in trigger.standstills.items()
     }
-    for name, relay in list(getattr(worker, "relays", {}).items()):
+    for name, relay in list(worker.relays.items()):
         by_trigger_and_kind[name, "outbox"] = relay.store_standstill
         by_trigger_and_kind[name, "relay"] = relay.send_standstill
     return by_trigger_and_kind

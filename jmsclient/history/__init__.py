@@ -3,7 +3,6 @@
 from typing import TYPE_CHECKING
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.commands import Alike
 from jmsclient.history.contract import Claimed, DocumentHistory, HistoryTransaction, ParkedMessage, Sent
 from jmsclient.history.entries import (
     Abandon,
@@ -25,7 +24,6 @@ from jmsclient.history.sql.store import SqlHistory
 
 __all__ = [
     "Abandon",
-    "Alike",
     "Claim",
     "Claimed",
     "CommandBatch",

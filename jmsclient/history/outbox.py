@@ -4,7 +4,7 @@ Each trigger has one ordered queue per destination. For messages with a key, a R
 leases a queue for one batch, and every batch starts at the head of the queue. If two relays overlap after a lease has expired, they
 send some messages twice, but never change the order in which messages first arrive.
 
-A delayed message is stored outside the queues, where older releases do not look. When it is due, a relay appends it to its queue.
+A delayed message is stored outside the queues. When it is due, a relay appends it to its queue.
 The caller supplies the time, so that a test's clock applies to every store.
 """
 

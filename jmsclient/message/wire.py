@@ -27,8 +27,7 @@ class WireDetails:
     and uses `original` only to encode its values as the first producer did.
 
     `java_values` is JSON in which the JVM backend records the values whose Java types Python lacks, so that copies keep the types.
-    `non_persistent_reply_to` repeats the reply address if its JMSReplyTo asked for non-persistent replies. That flag is not part of
-    the address, because earlier releases would refuse to reply to a stored message with it.
+    `non_persistent_reply_to` repeats the reply address if its JMSReplyTo asked for non-persistent replies.
     """
 
     content_type: str | None = None

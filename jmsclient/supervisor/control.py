@@ -85,5 +85,5 @@ def _merge_summaries(parts: list[TriggerSummary]) -> TriggerSummary:
     Add up the counters. Take the other fields from a process in which the trigger is not running, if there is one.
     """
     counters = {name: sum(part["counters"][name] for part in parts) for name in COUNTERS}
-    discarded = sum(part.get("discarded", 0) for part in parts)
+    discarded = sum(part["discarded"] for part in parts)
     return {**min(parts, key=lambda part: part["running"]), "counters": counters, "discarded": discarded}

@@ -22,11 +22,9 @@ TEMPORARY_REFUSAL_TIMEOUT: Final = 3.0
 _TEMPORARY_NOTE: Final = "The destination is temporary, so its owner may have closed it."
 _MARK: Final = ("reply", "yes")
 _IBM_MQ_MARK: Final = ("putAsyncAllowed", "0")
-"""The mark on IBM MQ, where earlier releases refuse `_MARK` in a shared outbox. It changes nothing, because every send has it."""
+"""The mark on IBM MQ, as outbox rows store it. It changes nothing, because every send has it."""
 _IBM_MQ_DYNAMIC_PREFIXES: Final = ("AMQ.", "CSQ.")
 """IBM's default prefixes for dynamic queues. Another program's temporary queue can be recognised only by its name."""
-_EMBEDDED_TEMPORARY_PREFIX: Final = "jmsclient-temporary-"
-"""Marks the embedded broker's temporary queues. Its attach protocol cannot carry TemporaryQueueGoneError to earlier releases."""
 
 
 class TemporaryQueueGoneError(InvalidDestinationError):
@@ -77,8 +75,7 @@ def dropping_late_replies(destination: Destination) -> Iterator[None]:
     try:
         yield
     except JmsClientError as error:
-        gone = InvalidDestinationError if destination.name.startswith(_EMBEDDED_TEMPORARY_PREFIX) else TemporaryQueueGoneError
-        if not isinstance(error, gone) and not isinstance(error.__cause__, gone):
+        if not isinstance(error, TemporaryQueueGoneError) and not isinstance(error.__cause__, TemporaryQueueGoneError):
             raise
         text = f"a reply to {display_name(destination)} is dropped, because its requester has closed that temporary queue"
         emit("trigger", "reply_dropped", text, level=logging.WARNING, destination=destination.address)

@@ -44,7 +44,7 @@ class HeartbeatRecord(TypedDict):
     """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success.
 
     `reads` lists the optional entry formats that the worker understands. `brokers` has the hosts and ports in its URL, and
-    `outboxes` the triggers whose outboxes it relays from this history. Older releases omit these three.
+    `outboxes` the triggers whose outboxes it relays from this history.
     """
 
     status: ProcessStatus

@@ -7,7 +7,7 @@ may request it.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Literal, NotRequired, Protocol, TypedDict
+from typing import Any, Literal, Protocol, TypedDict, cast
 
 from jmsclient.clock import monotonic
 from jmsclient.events import latest_warnings
@@ -44,13 +44,15 @@ class TriggerStatus(TypedDict):
 
     name: str
     destinations: list[str]
-    subscriptions: NotRequired[dict[str, str]]
-    """The name of the durable subscription for each topic address. Older workers leave it out."""
+    subscriptions: dict[str, str]
+    """The name of the durable subscription for each topic address."""
     error_destination: str | None
-    jndi_addresses: NotRequired[list[str]]
-    """The addresses above that are JNDI names. Older workers leave it out."""
+    jndi_addresses: list[str]
+    """The addresses above that are JNDI names."""
     state: str
     reason: str | None
+    suspension: str | None
+    """The explanation if failures have suspended the trigger."""
     concurrency: int
     running: int
     long_runs: list[LongRun]
@@ -58,22 +60,22 @@ class TriggerStatus(TypedDict):
     p99: float | None
     kept: int
     taken: int
-    read_ahead: NotRequired[list[dict[str, str | int]]]
-    """See `RunningTrigger.read_ahead_buffers`. Older workers leave out this and `discarded`."""
-    discarded: NotRequired[int]
+    read_ahead: list[dict[str, str | int]]
+    """See `RunningTrigger.read_ahead_buffers`."""
+    discarded: int
     finished: int
-    duplicates: NotRequired[int]
-    """The number of `finished` messages that were skipped as duplicates. Older workers leave it out."""
-    dead_lettered: NotRequired[int]
-    history_lost: NotRequired[float | None]
-    """The seconds since the data loss for which the history is cautious. Older workers leave it out."""
+    duplicates: int
+    """The number of `finished` messages that were skipped as duplicates."""
+    dead_lettered: int
+    history_lost: float | None
+    """The seconds since the data loss for which the history is cautious."""
 
 
 class ProcessStatus(TypedDict):
     """The status of one worker run.
 
     `owner` is the name of the process, as recorded in its claims. `warnings` holds the age in seconds and the text of each recent
-    warning, and a warning for each trigger that failures have suspended, which begins with `suspension_prefix`.
+    warning.
     """
 
     run: str
@@ -82,8 +84,7 @@ class ProcessStatus(TypedDict):
     connected: bool
     triggers: list[TriggerStatus]
     warnings: list[tuple[float, str]]
-    problems: NotRequired[list[HealthProblem]]
-    """Older workers leave this out."""
+    problems: list[HealthProblem]
 
 
 class OperatorRequest(TypedDict):
@@ -123,22 +124,16 @@ def status_of(run: ReportingRun) -> ProcessStatus:
         uptime=uptime,
         connected=run.connected,
         triggers=[_trigger_status(trigger) for trigger in list(run.triggers.values())],
-        warnings=[(age, text) for age, text in latest_warnings() if age <= uptime] + _suspension_warnings(run),
+        warnings=[(age, text) for age, text in latest_warnings() if age <= uptime],
         problems=run.problems(),
     )
 
 
-def suspension_prefix(trigger: str) -> str:
-    """Return the start of the warning that explains a trigger's suspension. Consoles of other releases look for this text."""
-    return f"trigger {trigger!r} stays suspended. "
-
-
-def _suspension_warnings(run: ReportingRun) -> list[tuple[float, str]]:
-    return [
-        (0.0, suspension_prefix(trigger.declaration.name) + explanation)
-        for trigger in list(run.triggers.values())
-        if (explanation := trigger.explain_suspension())
-    ]
+def read_status(stored: Mapping[str, Any]) -> ProcessStatus:
+    """Return another process's status, with an empty value in each field that was added to its format after it was written."""
+    added: dict[str, Any] = {"subscriptions": {}, "jndi_addresses": [], "read_ahead": [], "history_lost": None, "suspension": None}
+    added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0}
+    return cast(ProcessStatus, {"problems": [], **stored, "triggers": [added | trigger for trigger in stored["triggers"]]})
 
 
 def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
@@ -187,6 +182,7 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         jndi_addresses=[item.address for item in (*destinations, error_destination) if item is not None and item.jndi],
         state=trigger.state if trigger.error is None else "failed",
         reason=trigger.reason,
+        suspension=trigger.explain_suspension() or None,
         concurrency=declaration.concurrency,
         running=min(declaration.concurrency, sum(pipeline.calls for pipeline in trigger.pipelines)),
         long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MAX_LONG_RUNS],

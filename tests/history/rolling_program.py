@@ -1,6 +1,6 @@
 """A child process for test_rolling_update.py. It runs a worker on a private embedded broker.
 
-The program also runs against an old release, so it must use only names that the old release has.
+The program also runs against the oldest release, so it must use only names that that release has.
 
 Arguments: history URL, namespace. Each input line, `QUEUE BODY`, sends a message whose uuid is its body. The program prints the
 folder that jmsclient was imported from, and then one line per event: `EVENT ID ATTEMPT`.

@@ -1,8 +1,7 @@
 """Tests that old and new workers can share a history during a rolling update (TR-34 to TR-37, TR-57, TR-63).
 
-`versions/` holds an archive of the oldest supported version, with the sources that a worker on an embedded broker imports. The
-archive is named after its commit, which a clone may lack. When support for that version ends, replace the archive with a later
-version.
+`versions/` holds archives of the sources that a worker on an embedded broker imports, named after their commits, which a clone
+may lack. Replace that of the previous release at each release. The oldest only writes entries for this version to continue.
 """
 
 from __future__ import annotations
@@ -19,14 +18,13 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.history import open_history
-from jmsclient.history.commands import Complete, Outgoing
 from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-(ARCHIVE,) = (HERE / "versions").glob("*.tar.xz")
+COMMITS = {"oldest": "3952ea5", "previous": "9207327c"}
 
-# The older version does not support MySQL.
+# The oldest release does not support MySQL.
 pytestmark = pytest.mark.parametrize(
     "shared_url", ["sqlite", *(pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql"))], indirect=True
 )
@@ -75,11 +73,13 @@ class WorkerProcess:
 @pytest.fixture(scope="module")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Path]]:
     """Return the import path of each version."""
-    folder = tmp_path_factory.mktemp("older")
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
-        archive.extractall(folder)
-    return {"older": [folder], "this": [ROOT, ROOT / "backends"]}
+    paths = {"this": [ROOT, ROOT / "backends"]}
+    for version, commit in COMMITS.items():
+        paths[version] = [tmp_path_factory.mktemp(version)]
+        with tarfile.open(HERE / "versions" / f"{commit}.tar.xz") as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+            archive.extractall(paths[version][0])
+    return paths
 
 
 @pytest.fixture
@@ -98,19 +98,8 @@ def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable
         program.kill()
 
 
-@pytest.mark.slow
-def test_older_jmsclient_version_leaves_the_outbox_untouched(start, shared_url):
-    with open_history(shared_url, namespace=start.namespace) as history:
-        outgoing = [Outgoing("queue:///invoices", "", b"envelope")]
-        history.exchange([Complete(trigger="orders", id="sent", source="uuid", token="new", outgoing=outgoing)])
-        older = start("older")
-        older.send("orders sent", "orders done")
-        older.wait_for_lines("duplicate sent 1", "completed done 1")
-        assert history.outbox.backlog("orders")[0].waiting == 1
-
-
 @pytest.mark.slow  # waits for a lease to expire and for the worker to poll for decisions
-@pytest.mark.parametrize(("first", "second"), [("older", "this"), ("this", "older")])
+@pytest.mark.parametrize(("first", "second"), [("previous", "this"), ("this", "previous"), ("oldest", "this")])
 def test_worker_continues_from_entries_of_another_version(
     versions: dict[str, list[Path]], start: Callable[[str], WorkerProcess], shared_url: str, first: str, second: str
 ) -> None:

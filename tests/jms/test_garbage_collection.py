@@ -39,7 +39,6 @@ def is_balanced(intake: Intake) -> bool:
         + counters.purged
         + counters.expired
         + counters.discarded
-        + counters.refused
     )
 
 

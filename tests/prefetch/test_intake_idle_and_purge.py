@@ -26,7 +26,6 @@ def balanced(intake: Intake) -> bool:
         + counters.purged
         + counters.expired
         + counters.discarded
-        + counters.refused
     )
 
 

@@ -45,6 +45,5 @@ def counter_mismatch(intake: Intake) -> str:
         + counters.purged
         + counters.expired
         + counters.discarded
-        + counters.refused
     )
     return "" if counters.fetched == total else f"{counters.fetched} fetched, but {total} in all: {counters}"

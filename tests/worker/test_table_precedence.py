@@ -165,10 +165,10 @@ def test_commands_search_no_unrelated_error_queue(configure, name, searched):
         assert str(ErrorQueues(connection, name, None, "default")) == searched
 
 
-def test_chain_of_names_through_a_uri_warns(configure, caplog):
+def test_chain_of_names_through_a_uri_is_refused(configure):
     configure('destinations.orders.name = "queue://QM1/ORDERS"\ndestinations."queue://QM1/ORDERS".name = "TEST.ORDERS"')
-    assert DestinationSettings.read().resolve(Queue("orders")).name == "ORDERS"
-    assert "renamed again" in caplog.text
+    with pytest.raises(ConfigurationError, match="renamed again"):
+        DestinationSettings.read().resolve(Queue("orders"))
 
 
 def test_read_ahead_allowed_takes_a_bool():

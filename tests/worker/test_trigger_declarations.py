@@ -30,7 +30,7 @@ NON_SETTING_FIELDS = {
 
 def test_trigger_settings_match_declaration_fields_and_have_defaults() -> None:
     declared = {field.name: field for field in fields(Declaration) if field.name not in NON_SETTING_FIELDS}
-    assert TriggerSettings.__annotations__.keys() - {"max_retries", "retry_interval"} == declared.keys()
+    assert TriggerSettings.__annotations__.keys() == declared.keys()
     required = [name for name, field in declared.items() if field.default is MISSING and field.default_factory is MISSING]
     assert required == ["name"]  # the name defaults to the destination
 

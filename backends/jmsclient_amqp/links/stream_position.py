@@ -20,7 +20,7 @@ class LastMessage(NamedTuple):
 
     offset: int
     delivery_checksum: int
-    """The checksum that earlier releases compare. It also covers the broker's annotations, whose order depends on its version."""
+    """The only checksum of an earlier release's position. It also covers the broker's annotations, whose order can change."""
     checksum: int | None = None
     """None if an earlier release has stored the position."""
 

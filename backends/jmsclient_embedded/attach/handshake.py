@@ -18,7 +18,7 @@ from jmsclient_embedded.attach.values import from_json, to_json
 from jmsclient_embedded.parameters import BrokerParameters, parse_parameters
 
 PRODUCT = "jmsclient-embedded"
-PROTOCOL = 2
+PROTOCOL = 3
 _LOCAL_PARAMETERS = ("store", "attach", "private")
 
 

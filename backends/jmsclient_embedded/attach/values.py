@@ -30,6 +30,7 @@ from jmsclient.transport.administration import (
 )
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
+from jmsclient.transport.replies import TemporaryQueueGoneError
 from jmsclient_embedded.attach.frames import ProtocolError
 
 _DATACLASSES = {
@@ -48,7 +49,7 @@ _DATACLASSES = {
 }
 _ENUMS: dict[str, type[Enum]] = {cls.__name__: cls for cls in (DefaultReadAhead, Verb)}
 _ERRORS = {name: cls for name, cls in vars(errors).items() if isinstance(cls, type) and issubclass(cls, JmsClientError)} | {
-    cls.__name__: cls for cls in (TypeError, ValueError)
+    cls.__name__: cls for cls in (TemporaryQueueGoneError, TypeError, ValueError)
 }
 _MAX_TIMESTAMP = 1e12
 """The upper limit for a timestamp in seconds since 1970, about 30,000 years from now."""

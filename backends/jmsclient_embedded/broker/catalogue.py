@@ -11,6 +11,7 @@ from typing import Literal
 
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
+from jmsclient.transport.replies import TemporaryQueueGoneError
 from jmsclient_embedded.broker.admission import Admission
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.dispatcher import Dispatcher
@@ -75,10 +76,10 @@ class Catalogue:
     def route(self, destination: Destination) -> DispatchQueue | TopicRoute:
         """Return the route to a destination, creating it on first use.
 
-        Raises InvalidDestinationError for a temporary destination that does not exist.
+        Raises TemporaryQueueGoneError for a temporary destination that does not exist.
         """
         if destination.name.startswith(TEMPORARY_PREFIX) and destination.address not in self.temporary:
-            raise InvalidDestinationError(f"{display_name(destination)}: this temporary destination was deleted or never existed")
+            raise TemporaryQueueGoneError(f"{display_name(destination)}: this temporary destination was deleted or never existed")
         if isinstance(destination, Topic):
             return self._topics.topic(destination.name)
         return self._dispatcher.get_queue(destination.name)

@@ -6,8 +6,7 @@
 --   index                    a sorted set of the held positions, scored by a hash of their key
 --   state                    a hash: the lease's `owner` and `until`, rPOSITION for a refusal's reason, kKEY for a blocked key
 --   delayed                  a sorted set of "KEY\nENVELOPE", scored by the microsecond at which the message is due
--- KEYS[1]:delayed is the set of destinations with delayed messages. It is separate because older releases remove a destination
--- from KEYS[1] when its queue is empty.
+-- KEYS[1]:delayed is the set of destinations with delayed messages.
 -- ARGV: the operation, the destination, and the operation's arguments.
 
 local call = redis.call

@@ -1,5 +1,5 @@
 # ruff: noqa: S608  statements are built from constants and integers
-"""The outbox of the SQL histories: a table of messages and a table of relay leases. Older releases ignore both."""
+"""The outbox of the SQL histories: a table of messages and a table of relay leases."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _QUEUE_CONDITION = "namespace = ? AND trigger_id = ? AND destination = ?"
 _WAITING_CONDITION = f"{_QUEUE_CONDITION} AND state = 'waiting'"
 _REFUSED_CONDITION = f"{_QUEUE_CONDITION} AND state = 'refused'"
 # The state of a delayed message is this word and its due time in microseconds, as 18 digits. The queue index therefore sorts a
-# trigger's delayed messages by due time, in any collation, and the queries of older releases match none of them.
+# trigger's delayed messages by due time, in any collation.
 _DELAYED = "delayed"
 _IS_DELAYED = f"state > '{_DELAYED}' AND state <= '{_DELAYED}{'9' * 18}'"
 _DELAYED_CONDITION = f"namespace = ? AND trigger_id = ? AND {_IS_DELAYED}"

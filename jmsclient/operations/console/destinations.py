@@ -128,10 +128,10 @@ class DestinationMetrics:
         """Add the destinations and error queues of these processes. Return whether any are new."""
         previous_addresses = (self.consumed, self.errors)
         triggers = [trigger for status in statuses for trigger in status["triggers"]]
-        self._deployment.jndi_addresses |= {address for trigger in triggers for address in trigger.get("jndi_addresses", ())}
+        self._deployment.jndi_addresses |= {address for trigger in triggers for address in trigger["jndi_addresses"]}
         self.triggers |= {trigger["name"] for trigger in triggers}
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
-        self.subscriptions |= {item for trigger in triggers for item in trigger.get("subscriptions", {}).items()}
+        self.subscriptions |= {item for trigger in triggers for item in trigger["subscriptions"].items()}
         self.errors |= {address for trigger in triggers if can_hold_messages(address := trigger["error_destination"] or "")}
         return previous_addresses != (self.consumed, self.errors)
 

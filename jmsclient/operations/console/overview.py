@@ -24,7 +24,6 @@ from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.triggers import TriggerMetrics
-from jmsclient.worker.status import suspension_prefix
 
 REFRESH_TIMEOUT = 0.4
 """Seconds to wait for a refresh before the previous result is used."""
@@ -174,7 +173,7 @@ class Overview:
         if not total and not is_exact:
             return None, False
         received = sum(row["messages_received"] or 0 for row in queues)  # not every broker reports it
-        sent = sum(trigger.get("dead_lettered", 0) for process in processes for trigger in process.status["triggers"])
+        sent = sum(trigger["dead_lettered"] for process in processes for trigger in process.status["triggers"])
         self._letters.refresh_if_small(total, received + sent)
         return total, is_exact
 
@@ -207,7 +206,7 @@ def _worker_row(process: ProcessSnapshot) -> Json:
         "connected": status["connected"],
         "started": process.at - status["uptime"],
         "heard": process.at,
-        "problems": status.get("problems"),
+        "problems": status["problems"],
         "running": sum(trigger["running"] for trigger in status["triggers"]),
         "taken": sum(trigger["taken"] for trigger in status["triggers"]),
     }
@@ -217,8 +216,7 @@ def _recent_events(processes: Sequence[ProcessSnapshot], actions: Iterable[tuple
     lines = list(actions)
     for process in processes:
         lines.append((process.at - process.status["uptime"], f"Worker {process.name} started."))
-        shown_as_problems = tuple(suspension_prefix(trigger["name"]) for trigger in process.status["triggers"])
-        lines += [(process.at - age, text) for age, text in process.status["warnings"] if not text.startswith(shown_as_problems)]
+        lines += [(process.at - age, text) for age, text in process.status["warnings"]]
         if process.state == "dead":
             lines.append((process.at, f"Worker {process.name} died."))
     newest = {with_display_names(text): at for at, text in sorted(lines)}

@@ -110,10 +110,9 @@ def unknown_parts(overview: Json, destinations: list[Json]) -> list[str]:
     """Return a phrase for each part of the deployment that the console cannot see, and that may therefore hide a problem."""
     parts = [] if overview["dead_letters_exact"] else ["the number of dead letters"]
     depths = sorted(row["name"] for row in destinations if row["role"] == "consumed" and row["messages_current"] is None)
-    workers = [row["name"] for row in overview["workers"] if row["state"] == "alive" and row["problems"] is None]
-    for subject, names, noun in (("the full backlog", depths, "destination"), ("the health", workers, "older worker")):
-        if names:
-            parts.append(f"{subject} of {', '.join(names) if len(names) <= MAX_UNKNOWN_NAMES else pluralize(len(names), noun)}")
+    if depths:
+        names = ", ".join(depths) if len(depths) <= MAX_UNKNOWN_NAMES else pluralize(len(depths), "destination")
+        parts.append(f"the full backlog of {names}")
     return parts
 
 
@@ -172,7 +171,7 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
 
 
 def _possible_loss(workers: list[Json]) -> str:
-    taken = sum(worker.get("taken", 0) for worker in workers)
+    taken = sum(worker["taken"] for worker in workers)
     return f" Possibly lost: {pluralize(taken, 'read-ahead message')}, buffered at the last heartbeat." if taken else ""
 
 
@@ -180,7 +179,7 @@ def _health_problems(overview: Json) -> dict[str, Problem]:
     """Return the problems for which the workers' health checks fail. A problem of several workers is listed once."""
     problems: dict[str, Problem] = {}
     for worker in (row for row in overview["workers"] if row["state"] == "alive"):
-        for item in worker.get("problems") or ():
+        for item in worker["problems"]:
             trigger = item["trigger"]
             cause = as_text(" ".join(str(item["cause"]).split())).rstrip(".")
             key = f"health:{item['kind']}:{trigger or cause}"
@@ -208,7 +207,7 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
         text = f"Its history is not responding. It resumes automatically.{cause}"
         yield Problem(key, "wrong", title, text, about=row_key, since=since, source="history")
     elif reason == "retry_failure":
-        explanation = trigger.get("suspension") or "Fix the cause, then resume it."
+        explanation = trigger["suspension"] or "Fix the cause, then resume it."
         yield Problem(key, "wrong", title, f"Its messages keep failing. {explanation}", "Resume", act=resume, about=row_key)
     elif state != "enabled":
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
@@ -246,7 +245,7 @@ def _duplicate_problems(trigger: Json) -> Iterator[Problem]:
 
 
 def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
-    if losses := {trigger["name"]: at for trigger in triggers if (at := trigger.get("history_lost_at"))}:
+    if losses := {trigger["name"]: at for trigger in triggers if (at := trigger["history_lost_at"])}:
         names = ", ".join(losses) if len(losses) <= MAX_UNKNOWN_NAMES else pluralize(len(losses), "trigger")
         text = (
             f"Parked and outbox messages of {names} may be gone, and a message that is sent again may run twice. "
@@ -268,7 +267,7 @@ def _dead_letter_problems(overview: Json) -> Iterator[Problem]:
     """Report the dead letters that may be this service's. Those of other services alone are no problem."""
     shares = overview["dead_letters_by_owner"]
     if shares and (count := shares["own"] + shares["unread"]):
-        title = ("" if overview.get("dead_letters_exact", True) else "At least ") + pluralize(count, "dead letter")
+        title = ("" if overview["dead_letters_exact"] else "At least ") + pluralize(count, "dead letter")
         text = "Failed messages are kept until you retry or drop them."
         if top_reason := shares["commonest_reason"]:
             text = f"The most common reason is {top_reason['error']}" + (
@@ -279,7 +278,7 @@ def _dead_letter_problems(overview: Json) -> Iterator[Problem]:
         if shares["others"]:
             text += f" Other services have {shares['others']:,} more."
         yield Problem("dead", "look", title, text, "See why", ("dead-letters",), since=shares["since"], source="dead_letter")
-    elif shares is None and (sent := sum(trigger.get("dead_lettered", 0) for trigger in overview["triggers"])):
+    elif shares is None and (sent := sum(trigger["dead_lettered"] for trigger in overview["triggers"])):
         title = f"{pluralize(sent, 'dead letter')} since the workers started"
         text = "It is unknown how many of them remain."
         yield Problem("dead", "look", title, text, "See why", ("dead-letters",), source="dead_letter")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from jmsclient.operations.console.text import process_name
-from jmsclient.worker.status import ProcessState, ProcessStatus, suspension_prefix
+from jmsclient.worker.status import ProcessState, ProcessStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,11 +23,6 @@ class ProcessSnapshot:
     @property
     def name(self) -> str:
         return process_name(self.status["owner"])
-
-    def suspension_of(self, trigger: str) -> str | None:
-        """Return the worker's explanation if failures have suspended the trigger. Older workers give none."""
-        prefix = suspension_prefix(trigger)
-        return next((text.removeprefix(prefix) for _, text in self.status["warnings"] if text.startswith(prefix)), None)
 
     def runs(self, trigger: str) -> bool:
         return any(status["name"] == trigger for status in self.status["triggers"])

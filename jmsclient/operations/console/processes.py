@@ -16,7 +16,7 @@ from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.worker.heartbeat import REQUESTS, WATCHED, HeartbeatRecord, PostedRequest
-from jmsclient.worker.status import OperatorRequest, process_state
+from jmsclient.worker.status import OperatorRequest, process_state, read_status
 
 REQUEST_TTL = 20.0
 """Seconds for which a request stays in the history, and for which the console waits for the responses."""
@@ -97,7 +97,8 @@ def read_heartbeats(board: NoticeBoard) -> Iterator[ProcessSnapshot]:
     for notice in board.read(HEARTBEATS):
         try:
             heartbeat: HeartbeatRecord = json.loads(notice.text)
-            state = process_state(heartbeat["status"], notice.age, heartbeat["interval"])
-            yield ProcessSnapshot(heartbeat["status"], time.time() - notice.age, state, heartbeat["answers"])
+            status = read_status(heartbeat["status"])
+            state = process_state(status, notice.age, heartbeat["interval"])
+            yield ProcessSnapshot(status, time.time() - notice.age, state, heartbeat["answers"])
         except (ValueError, KeyError, TypeError, RecursionError):
             continue  # the notice is not a valid heartbeat

@@ -30,7 +30,7 @@ class _DuplicateSample:
     def updated(self, status: TriggerStatus) -> _DuplicateSample:
         """Return the next sample if enough messages have finished since this one, or else this one."""
         finished = status["finished"] - self.total_finished
-        if finished < MIN_DUPLICATE_SAMPLE or "duplicates" not in status:
+        if finished < MIN_DUPLICATE_SAMPLE:
             return self
         return _DuplicateSample(finished, status["duplicates"] - self.total_duplicates, status["finished"], status["duplicates"])
 
@@ -73,7 +73,6 @@ class TriggerMetrics:
         worst_status = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
         rates = [self._last_counts[process.status["run"], name][2] for process, _ in process_statuses]
         samples = [self._samples[process.status["run"], name] for process, _ in process_statuses]
-        all_report_duplicates = all("duplicates" in status for status in statuses)
         runs: list[Json] = [
             {
                 "id": as_text(run["id"] or "(no id)"),
@@ -85,9 +84,9 @@ class TriggerMetrics:
             for process, trigger in process_statuses
             for run in trigger["long_runs"]
         ]
-        losses = [process.at - age for process, status in process_statuses if (age := status.get("history_lost")) is not None]
-        buffers = {str(each): each for status in statuses for each in status.get("read_ahead", ())}
-        suspensions = (as_text(text) for process, _ in process_statuses if (text := process.suspension_of(name)))
+        losses = [process.at - age for process, status in process_statuses if (age := status["history_lost"]) is not None]
+        buffers = {str(each): each for status in statuses for each in status["read_ahead"]}
+        suspensions = (as_text(text) for status in statuses if (text := status["suspension"]))
         return {
             "key": name,
             "name": short_name(name),
@@ -101,11 +100,11 @@ class TriggerMetrics:
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),
             "taken": sum(status["taken"] for status in statuses),
-            "read_ahead": list(buffers.values()) if buffers or all("read_ahead" in status for status in statuses) else None,
-            "discarded": sum(status.get("discarded", 0) for status in statuses),
-            "duplicates": sum(status["duplicates"] for status in statuses) if all_report_duplicates else None,
+            "read_ahead": list(buffers.values()),
+            "discarded": sum(status["discarded"] for status in statuses),
+            "duplicates": sum(status["duplicates"] for status in statuses),
             "sample": {"finished": sum(each.finished for each in samples), "duplicates": sum(each.duplicates for each in samples)},
-            "dead_lettered": sum(status.get("dead_lettered", 0) for status in statuses),
+            "dead_lettered": sum(status["dead_lettered"] for status in statuses),
             "history_lost_at": max(losses, default=None),
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),
             "p99": max((status["p99"] for status in statuses if status["p99"] is not None), default=None),

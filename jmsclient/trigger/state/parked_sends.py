@@ -2,7 +2,6 @@
 
 The envelope header's field `outgoing` holds them as a list of destination URIs with base64 envelopes. For a join set, the first
 member holds them. The field `follows` keeps the order of a batch by naming the parked message whose outgoing messages go first.
-Older releases ignore and preserve these fields.
 """
 
 from __future__ import annotations

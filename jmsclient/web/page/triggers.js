@@ -39,7 +39,7 @@ export function triggersTable(triggers) {
 				cell(duration(trigger.median), "number wide"),
 				cell(duration(trigger.p99), "number wide"),
 				cell(number(trigger.kept), "number wide"),
-				cell(trigger.read_ahead?.length === 0 ? "off" : number(trigger.taken), "number wide"),
+				cell(trigger.read_ahead.length === 0 ? "off" : number(trigger.taken), "number wide"),
 				...(hasDiscards ? [cell(number(trigger.discarded), "number wide")] : []),
 			],
 			() => triggerDetails(trigger),
@@ -68,7 +68,7 @@ export function triggersTable(triggers) {
 function triggerDetails(trigger) {
 	const stuck = trigger.long_runs;
 	const enabled = trigger.state === "enabled";
-	const buffers = trigger.read_ahead?.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
+	const buffers = trigger.read_ahead.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
 	const free = (runs, name) =>
 		performAction(
 			{ act: "free", on: [trigger.key], tokens: runs.map((run) => run.token) },
@@ -122,13 +122,7 @@ function triggerDetails(trigger) {
 				h("span", null, enabled ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
 			),
 		),
-		h(
-			"p",
-			null,
-			trigger.duplicates == null
-				? "The number of duplicates is unknown, because an older worker does not report it."
-				: `Skipped ${pluralize(trigger.duplicates, "duplicate")} since the workers started.`,
-		),
+		h("p", null, `Skipped ${pluralize(trigger.duplicates, "duplicate")} since the workers started.`),
 		Boolean(buffers) && h("p", null, `Reads ahead ${buffers}. Discarded since the workers started: ${trigger.discarded}.`),
 	);
 }

@@ -6,7 +6,7 @@ import json
 from dataclasses import fields, replace
 from typing import Any
 
-from jmsclient import Message, Queue, ResolverRequest, Retry, Status, Topic, TriggerOptions, Worker
+from jmsclient import Message, Queue, ResolverRequest, Retry, Status, Topic, TransientError, TriggerOptions, Worker
 from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy
 from jmsclient.worker.definition import TriggerSettings
 from tests.scenarios.simulation.handler import OUTPUTS, Handler
@@ -98,8 +98,8 @@ class Application:
                     settings[name] = settings[name].replace("properties.", "body.")
         if config["retry"] == "Retry":
             settings["retry"] = Retry(3, on=(Exception,), first=0.05, factor=20)
-        elif config["retry"] == "max_retries":
-            settings |= {"retry": None, "max_retries": 1, "retry_interval": 8.0}
+        elif config["retry"] == "slow":
+            settings["retry"] = Retry(1, on=(TransientError,), first=8.0, factor=1)
         if settings.pop("history") is False:
             settings["history"] = None
         return settings

@@ -30,7 +30,7 @@ _MIGRATE_FROM_FORMAT_1 = tuple(
 _FORMAT_1_VIEW = """CREATE TEMP VIEW IF NOT EXISTS entries AS
     SELECT *, NULL AS decision, NULL AS decided_by, NULL AS decided_at FROM main.entries"""
 _ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)", notices.TABLE: statements.CREATE_NOTICES}
-"""Tables that a file of any format may lack. Older releases ignore them."""
+"""Tables that a file of any format may lack."""
 # Older releases gave one time to a batch, and ordered it by rowid. The index orders by `lease_until` alone, so spread the times.
 _ADD_PARKED_INDEX = (
     "CREATE INDEX parked_times ON parked (parked_at)",
