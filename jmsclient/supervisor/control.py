@@ -76,6 +76,8 @@ def _unreachable_summary(slot: ProcessSlot, name: str, reason: str) -> TriggerSu
         "running": False,
         "reason": f"process {slot.number} {reason}",
         "counters": dict.fromkeys(COUNTERS, 0),
+        "read_ahead": [],
+        "discarded": 0,
     }
 
 

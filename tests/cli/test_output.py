@@ -38,6 +38,7 @@ def test_commands_print_text_only_through_the_output_module(path: Path) -> None:
 
 def test_large_trigger_counters_are_not_rounded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     busy = {"name": "book", "state": "enabled", "reason": None, "counters": dict.fromkeys(COUNTER_COLUMNS, 1_234_567)}
+    busy |= {"read_ahead": [], "discarded": 0}
     monkeypatch.setattr("jmsclient.worker.control.send_request", lambda *_, **__: [busy])
     assert main(["triggers", "list", "--control", "socket"]) == 0
     assert "1234567" in capsys.readouterr().out

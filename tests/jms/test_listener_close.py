@@ -96,7 +96,7 @@ def test_close_waits_while_listener_makes_progress(
     listener.halts_after = 2
     listener.proceed.set()
     when(lambda: len(clock_reads) > 3, listener.proceed.set)
-    CLOSERS[closer](clocked_connection, Session(consumer._core.owner, clocked_connection), consumer)()
+    CLOSERS[closer](clocked_connection, Session(consumer._core.owner), consumer)()
     assert listener.received == TEXTS
     assert consumer.closed
 
@@ -107,7 +107,7 @@ def test_close_times_out_on_stuck_listener_without_losing_messages(
     clocked_connection: Connection, clock: ManualClock, busy_listener: Any, closer: str
 ) -> None:
     listener, consumer = busy_listener(0.0)
-    close = CLOSERS[closer](clocked_connection, Session(consumer._core.owner, clocked_connection), consumer)
+    close = CLOSERS[closer](clocked_connection, Session(consumer._core.owner), consumer)
     passing = threading.Event()
 
     def pass_time() -> None:
@@ -136,7 +136,7 @@ def test_explicit_timeout_limits_the_whole_close(clocked_connection: Connection,
     listener.halts_after = 2
     when(lambda: consumer._feed.closing, listener.proceed.set)  # the calls must not advance the clock before the timeout starts
     with pytest.raises(CloseTimeout):
-        CLOSERS[closer](clocked_connection, Session(consumer._core.owner, clocked_connection), consumer)(timeout=30.0)  # type: ignore[call-arg]
+        CLOSERS[closer](clocked_connection, Session(consumer._core.owner), consumer)(timeout=30.0)  # type: ignore[call-arg]
     listener.proceed.set()
     wait_until(lambda: listener.received == TEXTS)  # delivery continues after the timeout
 
@@ -151,7 +151,7 @@ def test_close_delivers_taken_messages_after_permanent_connection_loss(
     clocked_connection._core.lost(ConnectionLostError("gone"))
     wait_until(lambda: consumer._core.intake.ended)
     when(lambda: consumer._feed.closing, listener.proceed.set)
-    CLOSERS[closer](clocked_connection, Session(consumer._core.owner, clocked_connection), consumer)()
+    CLOSERS[closer](clocked_connection, Session(consumer._core.owner), consumer)()
     assert listener.received == TEXTS
 
 

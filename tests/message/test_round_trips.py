@@ -152,10 +152,16 @@ def test_invalid_key_is_a_validation_error(keys, text):
 
 
 @pytest.mark.parametrize(
-    ("hint", "value"), [(Id, "17"), (Sequence[str], "abc"), (Mapping[str, int], {"a": 1.5}), (deque[int], [1])]
+    ("hint", "value"),
+    [(Id, "lots"), (Id | None, "lots"), (Sequence[int], "lots"), (Sequence[int], ["lots"]), (Mapping[str, int], {"a": 1.5})],
 )
-def test_plain_value_that_was_never_checked_still_arrives(hint, value):
-    assert Message(Box(value)).get_body(Box[hint]) == Box(value)
+def test_value_behind_an_alias_or_an_abstract_type_is_checked(hint, value):
+    with pytest.raises(MessageFormatError, match="expected"):
+        Message(Box(value)).get_body(Box[hint])
+
+
+def test_plain_value_of_a_type_that_json_lacks_still_arrives():
+    assert Message(Box([1])).get_body(Box[deque[int]]) == Box([1])
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 import jmsclient
 from jmsclient import ConfigurationError, Message, Worker
 from jmsclient.events import Event, subscribe
-from jmsclient.trigger.execution import dead_letters as names
+from jmsclient.message import dead_letter as names
 from tests.support.shop import BEARER, HOSTILE, TOKEN, Shop
 
 PAUSE = json.dumps({"act": "pause_consumption", "on": ["orders"]})

@@ -5,7 +5,6 @@ import io
 import pytest
 from rich.console import Console
 
-from jmsclient.cli.output import UNKNOWN
 from jmsclient.cli.top_view import render_overview
 from jmsclient.operations.console.problems import find_problems
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
@@ -34,7 +33,6 @@ def observe(shop):
     """Return a function that takes the counts of each process, and returns the trigger's duplicates and the problems' titles."""
     metrics, overview, status = TriggerMetrics(), shop.get("now"), status_of(current_run(shop.worker))
     (trigger,) = status["triggers"]
-    del trigger["duplicates"]
 
     def observe(*counts):
         statuses = [status | {"run": str(run), "triggers": [trigger | each]} for run, each in enumerate(counts)]
@@ -55,8 +53,6 @@ def test_trigger_that_skips_everything_is_reported(wrong_key):
     overview = wrong_key.get("now")
     assert (overview["headline"], overview["problems"][0]["title"]) == ("1 warning", WARNING)
     assert duplicates_in_top(overview) == "29"
-    del overview["triggers"][0]["duplicates"]  # as from an older console
-    assert duplicates_in_top(overview) == UNKNOWN
 
 
 def test_warning_follows_the_recent_messages(observe):
@@ -69,11 +65,6 @@ def test_warning_follows_the_recent_messages(observe):
 
 def test_duplicates_are_summed_over_the_processes(observe):
     assert observe({"finished": 30, "duplicates": 29}, {"finished": 30, "duplicates": 1}) == (30, [])
-
-
-def test_older_worker_makes_the_count_unknown_but_hides_no_warning(observe):
-    assert observe({"finished": 100}) == (None, [])
-    assert observe({"finished": 200}, {"finished": 30, "duplicates": 29}) == (None, [WARNING])
 
 
 @pytest.mark.real

@@ -7,13 +7,16 @@ from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.problems import checked_sources, find_problems
 
 pytestmark = pytest.mark.rule("OP-9")
-WORKER = {"key": "w", "name": "w", "state": "alive", "connected": False, "heard": 1.0}
+WORKER = {"key": "w", "name": "w", "state": "alive", "connected": False, "heard": 1.0, "problems": [], "taken": 0}
 TRIGGER = {
     "key": "t",
     "name": "t",
     "destinations": [],
     "state": "suspended",
     "reason": None,
+    "suspension": None,
+    "history_lost_at": None,
+    "dead_lettered": 0,
     "sample": {"finished": 0, "duplicates": 0},
     "long_runs": [],
 }
@@ -25,6 +28,7 @@ COUNTS = {"in_doubt": 1, "dead_letter": 1}
 OVERVIEW = {
     "at": 1.0,
     "counts": COUNTS,
+    "dead_letters_exact": True,
     "dead_letters_by_owner": {"own": 1, "others": 0, "unread": 0, "commonest_reason": None, "since": None},
     "destinations": {"error": None},
     "history": {"error": None, "in_doubt_since": 1.0},

@@ -2,10 +2,6 @@
 
 import pytest
 
-from jmsclient.operations.console.process_snapshot import ProcessSnapshot
-from jmsclient.operations.console.triggers import TriggerMetrics
-from jmsclient.worker.status import status_of
-from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("OP-9")
@@ -35,10 +31,3 @@ def test_page_shows_the_policy_the_limit_and_the_discards(after_discard, visit):
     page = visit(after_discard.address)
     page.locator("table.triggers").get_by_text("book").click()
     assert "started: 60." in page.get_by_text("up to 250 messages under DELIVER_CURRENT").inner_text()
-
-
-def test_read_ahead_of_an_older_worker_is_unknown(shop):
-    status = status_of(current_run(shop.worker))
-    assert (status["triggers"][0].pop("read_ahead"), status["triggers"][0].pop("discarded")) == ([], 0)
-    (row,) = TriggerMetrics().rows([ProcessSnapshot(status, 0.0)])
-    assert (row["read_ahead"], row["discarded"]) == (None, 0)

@@ -230,7 +230,7 @@ def test_refused_message_is_shown_with_short_names_and_its_age(store, refuse, co
     with using_clock(SimpleNamespace(wall=lambda: time.time() - 7300)):
         uuid, _ = store("a1", "a2", queue="/exchanges/billing/paid")
     refuse()
-    for words, expected in (("stats", " 2 h "), ("list", " /exchanges/billing/paid "), (f"show {uuid}", " a1\n")):
+    for words, expected in (("stats", " 2 hours "), ("list", " /exchanges/billing/paid "), (f"show {uuid}", " a1\n")):
         assert expected in (output := command(words))
         assert "queue:" not in output
     listed = json.loads(command("list --format json"))

@@ -19,6 +19,7 @@ from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
+from jmsclient.worker.status import ProcessStatus, TriggerStatus
 from jmsclient_amqp.products.measurements import read_measurements
 from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
 from tests.support.environment import needs_lua
@@ -91,6 +92,8 @@ def test_released_heartbeat_format_is_readable(unpack):
     with SqliteHistory("history.db", clock=clock) as history:
         (process,) = WorkerProcesses(Deployment("default", connect, {"history": history})).from_heartbeats().values()
     assert process.runs("queue:///orders")
+    assert process.status.keys() == ProcessStatus.__annotations__.keys()
+    assert process.status["triggers"][0].keys() == TriggerStatus.__annotations__.keys()
 
 
 def test_released_probe_file_is_readable(unpack):
