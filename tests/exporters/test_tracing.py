@@ -126,7 +126,7 @@ def test_each_attempt_has_span_and_dead_letter_keeps_trace(jms: Jms, session: Se
 
     @worker.trigger("orders", retry=Retry(1, first=0.001))
     def book(body: str) -> None:
-        raise ConnectionError("no database")
+        raise ConnectionRefusedError("no database")
 
     jms.run(worker)
     jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
@@ -134,7 +134,7 @@ def test_each_attempt_has_span_and_dead_letter_keeps_trace(jms: Jms, session: Se
     assert [
         (span.parent.span_id, span.attributes["jmsclient.attempt"], span.attributes["error.type"], span.status.status_code)
         for span in spans["process orders"]
-    ] == [(9, attempt, "ConnectionError", StatusCode.ERROR) for attempt in (1, 2)]
+    ] == [(9, attempt, "ConnectionRefusedError", StatusCode.ERROR) for attempt in (1, 2)]
     assert (jms.receive("again").properties["traceparent"], linked_span_ids(spans["send again"][0])) == (FOREIGN_TRACEPARENT, [9])
 
 

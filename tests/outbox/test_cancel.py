@@ -200,7 +200,7 @@ def test_handler_cancels_by_the_uuid_that_its_send_returned(jms, tmp_path, kind)
     def failing_once(uuid: str, delivery: Delivery, _: HistoryTransaction):
         cancelled = delivery.cancel_delayed(uuid)
         if delivery.attempt == 1:
-            raise ConnectionError("rolls the cancellation back")
+            raise ConnectionRefusedError("rolls the cancellation back")
         results.append(cancelled)
 
     worker.trigger("payments", outbox=True, retry=1)({"blocking": blocking, "async": awaiting, "transaction": failing_once}[kind])

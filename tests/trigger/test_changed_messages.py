@@ -33,7 +33,7 @@ def test_retries_and_dead_letter_have_the_delivered_message(jms, form):
         for message in messages:
             seen.append(fields_of(message))
             change(message)
-        raise ConnectionError
+        raise ConnectionRefusedError
 
     def one(message: Message) -> None:
         several([message])
@@ -69,7 +69,7 @@ def test_change_to_a_body_parameter_ends_with_the_attempt(jms, kind):
     @worker.trigger("orders", retry=RETRY)
     def book(order: dict) -> None:
         seen.append(order.pop("euros"))
-        raise ConnectionError
+        raise ConnectionRefusedError
 
     jms.run(worker)
     jms.send("orders", Message({"euros": 17}, kind=kind))
@@ -106,7 +106,7 @@ def test_join_handler_sees_the_change_by_middleware_once_per_attempt(jms, kind):
 
     def several(amounts: list[str]) -> None:
         seen.extend(amounts)
-        raise ConnectionError
+        raise ConnectionRefusedError
 
     def one(amount: str) -> None:
         several([amount])

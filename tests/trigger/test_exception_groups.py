@@ -28,8 +28,8 @@ def attempts_and_letter(jms, error, retry):
 @pytest.mark.parametrize(
     ("error", "retry", "attempts"),
     [
-        (group(ConnectionError(), group(TransientError("busy", retry_after=0.01))), 1, 2),
-        (group(ConnectionError(), group(ValueError())), 1, 1),
+        (group(ConnectionRefusedError(), group(TransientError("busy", retry_after=0.01))), 1, 2),
+        (group(ConnectionRefusedError(), group(ValueError())), 1, 1),
         (group(KeyError()), Retry(1, on=(LookupError,)), 2),
         (group(ValueError()), Retry(1, on=(ExceptionGroup,)), 2),
         (group(ValueError(), RequestTimeoutError("no reply")), Retry(1, on=(Exception,)), 1),
@@ -40,7 +40,7 @@ def test_exception_group_is_retried_if_all_members_are_retryable(jms, error, ret
 
 
 def test_dead_letter_lists_exception_group_members(jms):
-    _, letter = attempts_and_letter(jms, group(ConnectionError("down"), group(ValueError("no price"))), None)
+    _, letter = attempts_and_letter(jms, group(ConnectionRefusedError("down"), group(ValueError("no price"))), None)
     text = letter.properties["JMS_jmsclient_error_text"]
-    assert "ConnectionError: down" in text
+    assert "ConnectionRefusedError: down" in text
     assert "ValueError: no price" in text

@@ -526,7 +526,7 @@ def test_on_duplicate_that_a_stop_cancels_is_released_despite_a_doubt(service):
     assert len(service.waiting("orders")) == 1
 
 
-def test_timeout_on_the_triggers_own_error_queue_is_not_parked(service):
+def test_timeout_on_the_triggers_own_error_queue_is_parked(service):
     release = threading.Event()
 
     def pay(order: str):
@@ -534,9 +534,9 @@ def test_timeout_on_the_triggers_own_error_queue_is_not_parked(service):
         release.wait(TIMEOUT)
 
     with service.start(pay, timeout=0.05, in_doubt="dead_letter", error_destination="orders") as worker:
-        wait_until(lambda: worker.triggers["pay"].counters["in_doubt"])
+        wait_until(lambda: worker.triggers["pay"].counters["parked"])
         release.set()
-    assert service.history.in_doubt("pay") == []
+    assert ([parked.reason for parked in service.history.in_doubt("pay")], len(service.runs)) == (["timeout"], 1)
 
 
 def test_middleware_of_an_abandoned_call_gets_its_error(service):

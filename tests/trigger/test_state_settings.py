@@ -16,7 +16,7 @@ pytestmark = pytest.mark.rule("TR-59")
 
 def book(order: str) -> None:
     if order == "F":
-        raise ConnectionError
+        raise ConnectionRefusedError
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from jmsclient.cli.explanation.sentences import Consequence, Fate, Mark, Risk
 from jmsclient.destination import Topic
 from jmsclient.history.entries import Entry, State
 from jmsclient.jms.read_ahead import ReadAheadDecision
-from jmsclient.options import TRANSIENT_ERRORS, DefaultReadAhead, InDoubtPolicy, Retry
+from jmsclient.options import DefaultReadAhead, InDoubtPolicy, Retry
 from jmsclient.trigger.decision import (
     AskResolver,
     Decision,
@@ -21,6 +21,7 @@ from jmsclient.trigger.decision import (
 )
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.plan import decide_read_ahead
+from jmsclient.trigger.policies.retries import is_interrupted_call
 
 BROKER = "the broker"
 REDELIVERY_COUNT = 2
@@ -68,7 +69,12 @@ class Subject:
     @property
     def retry(self) -> Retry:
         """The trigger's `retry`, or one without retries."""
-        return self.trigger.retry or Retry(0, on=TRANSIENT_ERRORS)
+        return self.trigger.retry or Retry(0)
+
+    @property
+    def doubted_interruptions(self) -> list[bool]:
+        """Whether the handler's own timeout, and whether its cut connection, leaves the message In Doubt."""
+        return [is_interrupted_call(self.trigger, error) for error in (TimeoutError(), ConnectionResetError())]
 
     @property
     def suspends(self) -> bool:

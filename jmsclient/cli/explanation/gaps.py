@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.destination import Persistence, Topic
 from jmsclient.trigger.declaration.binding import is_async
-from jmsclient.worker.trigger_tables import DEFAULT_DEAD_LETTER_QUEUES
 
 ALWAYS = "the broker's own limits, failures and redelivery delays"
 EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
@@ -20,8 +19,7 @@ def uncovered_kind(subject: Subject) -> str | None:
         return "a trigger that joins messages"
     if trigger.destination.offset is not None:
         return "a trigger on one of RabbitMQ's streams"
-    error_queues = DEFAULT_DEAD_LETTER_QUEUES if trigger.error_destination is None else (trigger.error_destination,)
-    if trigger.destination.address in (queue.address for queue in error_queues):
+    if trigger.consumes_own_dead_letters:
         return "a trigger on its own dead letter queue"
     if trigger.destination.persistence is Persistence.NON and subject.may_read_ahead:
         return "a destination with persistence=NON, whose read ahead can lose even persistent messages"
@@ -49,6 +47,7 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         "the order of a redelivered message and those that were read ahead": subject.read_ahead().used
         and (trigger.serial or trigger.order_key is not None),
         "sends and failures of on_duplicate": trigger.on_duplicate is not None,
+        "a timeout or a cut connection that retry does not list, which is In Doubt": len(set(subject.doubted_interruptions)) > 1,
         "errors of the body_check function": callable(options.body_check),
         "max_deliveries=1, which prevents the reruns above after a redelivery": trigger.max_deliveries == 1,
         "max_run_time, after which a running call counts as killed": options.max_run_time is not None,

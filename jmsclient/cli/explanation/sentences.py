@@ -101,6 +101,8 @@ class Sentence(Enum):
         "so one message that always fails holds up all others.",
         Consequence.PAUSES,
     )
+    INTERRUPTED = "After InDoubtError, timeouts or cut connections, {message} {fate}."
+    INTERRUPTED_PAUSES = "A timeout or a cut connection also pauses the trigger until {resumption}.", Consequence.PAUSES
     OTHER_ERROR = "After other errors, {message} {fate}."
     NOT_RETRIED = "No retry is set, so {message} {fate}."
     BATCH_FAILS = "An error fails the whole batch.", Consequence.SHARED
@@ -116,7 +118,7 @@ class Sentence(Enum):
         Consequence.RUNS_AGAIN,
     )
     HANG_ON_THREAD = "If the call waits for a thread, which keeps running, {message} {fate}."
-    HANG_PAUSES = "A call that keeps running also pauses the trigger until {resumption}.", Consequence.PAUSES
+    HANG_PAUSES = "A call with an unknown outcome also pauses the trigger until {resumption}.", Consequence.PAUSES
     HANG_LOCKS = "Until the call ends, its database locks can stop other work.", Consequence.WAITS
     HANG_SPLITS = "If a batch hangs, each of its messages first runs again alone.", Consequence.RUNS_AGAIN
 

@@ -14,7 +14,7 @@ from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
-from jmsclient.trigger.policies.retries import is_tried_again
+from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
 
 DEFAULT_MAX_DELIVERIES = next(field.default for field in fields(Declaration) if field.name == "max_deliveries")
 _PAUSE = Risk(Mark.BLOCKS, "on_retry_failure")
@@ -83,7 +83,10 @@ def _handler_raises(subject: Subject) -> Iterator[Statement]:
         yield Statement(Sentence.EXHAUSTED if has_other_errors else Sentence.EXHAUSTED_BY_ANY, failed)
     else:
         yield Statement(Sentence.NOT_RETRIED, failed)
-    yield Statement(Sentence.DOUBT_REPORTED, fates.set_aside(subject))
+    doubts_interruptions = all(subject.doubted_interruptions)
+    yield Statement(Sentence.INTERRUPTED if doubts_interruptions else Sentence.DOUBT_REPORTED, fates.set_aside(subject))
+    if doubts_interruptions and subject.suspends:
+        yield say(Sentence.INTERRUPTED_PAUSES, _PAUSE)
     if trigger.batch > 1:
         yield say(Sentence.BATCH_SPLITS, _SPLIT) if trigger.same_transaction else say(Sentence.BATCH_FAILS)
 
@@ -112,6 +115,8 @@ def _handler_hangs(subject: Subject) -> Iterator[Statement]:
 
 
 def _cancellation(subject: Subject, timeout: float) -> Statement:
+    if is_interrupted_call(subject.trigger, HandlerTimeoutError("")):
+        return Statement(Sentence.HANG_CANCELLED, fates.set_aside(subject), seconds=timeout)
     failed = fates.after_failure(subject)
     if not is_tried_again(subject.trigger, HandlerTimeoutError(""), subject.retry.times):
         return Statement(Sentence.HANG_CANCELLED, failed, seconds=timeout)

@@ -110,6 +110,10 @@ class MessageArguments:
         token = self.items[0].token
         return [(token, pending) for pending in self._delivery.mark_returned()]
 
+    def fail(self, errors: Mapping[str, Exception]) -> None:
+        """Fail the message after the handler's return, with the error under its token."""
+        raise errors[self.items[0].token]
+
     def raise_failure(self) -> None:
         """Raise the error that the handler passed to `Delivery.fail`, if any."""
         if self._delivery.failure is not None:
@@ -158,6 +162,13 @@ class BatchArguments:
             else:
                 self._errors[item.token] = delivery.failure
         return requests
+
+    def fail(self, errors: Mapping[str, Exception]) -> None:
+        """Fail the messages with these tokens after the handler's return, as if it had called `Delivery.fail`."""
+        for item, delivery in self.members:
+            if item.token in errors:
+                delivery.failure = self._errors[item.token] = errors[item.token]
+        self.raise_failure()
 
     def raise_failure(self) -> None:
         """Raise the first message's error if every message has failed, so that the call's transaction is rolled back.

@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from jmsclient.destination import Destination
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import InDoubtError, JmsClientError
 from jmsclient.history.commands import Outgoing as OutboxRow
 from jmsclient.instrumentation import SendSpan
 from jmsclient.message import PlainContent
@@ -27,6 +27,14 @@ class SendInDoubtError(JmsClientError):
 
 class SendWithdrawnError(SendInDoubtError):
     """The trigger stopped waiting for the broker. The unconfirmed messages are known to be unsent."""
+
+
+class SendRefusedError(SendInDoubtError):
+    """The broker has refused a message for good, after the handler's work took effect."""
+
+
+class DuplicateSendError(InDoubtError):
+    """A handler returned with an outgoing message that its receiver would skip as a Duplicate, so none of them is sent."""
 
 
 @dataclass(slots=True, eq=False)
@@ -117,6 +125,8 @@ class Publication:
     """The number of confirmed messages."""
     maybe_sent = False
     """Whether a message may have arrived without a confirmation, or may have been sent by an earlier worker."""
+    keeps_refused = False
+    """Whether a refusal parks the received message with its unsent messages, even if none has been sent."""
     refused: Mapping[str, BaseException] = MappingProxyType({})
     """The broker's refusals in a batch call, by the token of the received message whose send was refused.
 

@@ -27,6 +27,14 @@ def refusing_queue(stage):
     raise NotApplicable("a broker that refuses a send to a deleted queue")
 
 
+def expect_refusal(stage, text, *, transacted=False):
+    """Expect a dead letter if the transaction has undone the handler's work, and otherwise a parked message."""
+    if transacted:
+        expect("dead letters", stage.texts(stage.failed, 1), [text])
+    else:
+        expect("parked messages", len(wait_until(stage.parked, TIMEOUT, message="The refused message was not parked.")), 1)
+
+
 @also_transacted
 @scene
 def refused_send_affects_only_its_own_message(stage, **settings):
@@ -62,7 +70,7 @@ def text_outside_its_ccsid_fails_only_its_own_message(stage, **settings):
     stage.send("before", "O\u2019Example", "after")
     with stage.worker(register, **settings):
         expect("output", stage.texts(stage.output, 2), ["before", "after"])
-        expect("dead letters", stage.texts(stage.failed, 1), ["O\u2019Example"])
+        expect_refusal(stage, "O\u2019Example", **settings)
 
 
 @also_transacted
@@ -77,7 +85,7 @@ def send_to_a_missing_queue_fails_only_its_own_message(stage, **settings):
     stage.send("before", "refused", "after")
     with worker:
         expect("output", stage.texts(stage.output, 2), ["before", "after"])
-        expect("dead letters", stage.texts(stage.failed, 1), ["refused"])
+        expect_refusal(stage, "refused", **settings)
 
 
 @scenes(
@@ -104,7 +112,11 @@ def wildcard_destination_holds_up_no_other_message(stage, **settings):
     def set_aside():
         dead_letters.extend(dead.text for dead in stage.drain(stage.failed))
         with open_history(history_url, namespace=stage.namespace) as history:
-            return len(dead_letters) + sum(backlog.refused for backlog in history.outbox.backlog(TRIGGER))
+            return (
+                len(dead_letters)
+                + len(history.in_doubt(TRIGGER))
+                + sum(backlog.refused for backlog in history.outbox.backlog(TRIGGER))
+            )
 
     worker = stage.worker(route, history=history_url, **settings)
     worker.trigger(stage.output, name="shipping", error_destination=stage.failed)(ship)
@@ -115,7 +127,7 @@ def wildcard_destination_holds_up_no_other_message(stage, **settings):
         wait_until(lambda: set_aside() >= refusals, TIMEOUT, message="The refused message was not set aside.")
         stage.wait_for_returns()
     expect("runs of the second trigger", sorted(shipped), ["after", "before"])
-    expect("dead letters and refused outbox messages", set_aside(), refusals)
+    expect("dead letters, parked messages and refused outbox messages", set_aside(), refusals)
     expect("lost connections", stage.events.count("link_lost"), 0)
 
 

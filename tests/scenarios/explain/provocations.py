@@ -31,7 +31,7 @@ BACKLOG = [f"b{number}" for number in range(BUFFER - 1)]
 
 
 def temporary_error(rig: Rig) -> type[Exception]:
-    return OwnError if rig.configuration["retry"] == "own_error" else ConnectionError
+    return OwnError if rig.configuration["retry"] == "own_error" else ConnectionRefusedError
 
 
 def one_handler(rig: Rig) -> dict[str, Any]:
@@ -212,6 +212,17 @@ def report_doubt(rig: Rig, statement: Statement) -> Seen:
     seen = fail(rig, statement, InDoubtError)
     assert len(rig.calls["a"]) == 1
     return seen
+
+
+def interrupt(rig: Rig, statement: Statement, error: type[Exception] = TimeoutError) -> Seen:
+    seen = fail(rig, statement, error)
+    assert len(rig.calls["a"]) == 1
+    return seen
+
+
+def pause_after_interruption(rig: Rig, statement: Statement) -> Seen:
+    interrupt(rig, statement)
+    return check_pause(rig)
 
 
 def count_retries(rig: Rig, statement: Statement) -> Seen:
@@ -566,7 +577,7 @@ def kill_before_handler_returns(rig: Rig, statement: Statement) -> Seen:
 def retry_first_of_three(rig: Rig, statement: Statement) -> Seen:
     rig.retry_delay = 2 * TIMEOUT
     rig.start(retry="default")
-    for label, script in (("a", [ConnectionError, OK]), ("b", []), ("c", [])):
+    for label, script in (("a", [ConnectionRefusedError, OK]), ("b", []), ("c", [])):
         rig.send(label, *script, customer="one")
     if statement.sentence is Sentence.ORDER_NONE:
         wait_until(lambda: rig.succeeded, message=rig.log)  # without skipping the delay, which a busy machine may need
@@ -634,6 +645,8 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.EXHAUSTED_BY_ANY: (fail,),
     Sentence.EXHAUSTED_PAUSES: (pause_after_error,),
     Sentence.ERROR_PAUSES: (pause_after_error,),
+    Sentence.INTERRUPTED: (report_doubt, interrupt, partial(interrupt, error=ConnectionResetError)),
+    Sentence.INTERRUPTED_PAUSES: (pause_after_interruption,),
     Sentence.OTHER_ERROR: (fail_without_retry,),
     Sentence.NOT_RETRIED: (partial(fail_without_retry, error=ConnectionError),),
     Sentence.BATCH_FAILS: (fail_batch,),

@@ -35,7 +35,7 @@ def _declare(worker, feed, flags, *, seconds, **settings):
     @worker.trigger(feed.name + flags, name=feed.name, error_destination=ERROR_QUEUE, retry=Retry(times=2, first=0.2), **settings)
     def handle(body: dict) -> None:
         if feed.always_fails(body["id"]):
-            raise ConnectionError("this message always fails")
+            raise ConnectionRefusedError("this message always fails")
         os.write(log, b"%d\n" % body["id"])
         time.sleep(seconds)
 

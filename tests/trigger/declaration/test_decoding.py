@@ -124,7 +124,7 @@ def test_body_is_decoded_once_for_both_keys_and_once_per_attempt(jms, id_from, o
     def handle(event: dict):
         accounts.append(event.pop("account"))
         if len(accounts) == 1:
-            raise ConnectionError
+            raise ConnectionRefusedError
 
     jms.run(worker)
     jms.send("in", "17", type="opened")

@@ -69,9 +69,10 @@ def test_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refuse
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
     shop.fault = too_large(*refused)
     shop.order(*["bad last"] * 4)
-    with batch_worker(shop, 4):
-        wait_until(lambda: shop.completed() == 4)
-    assert sorted(letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")) == refused
+    with batch_worker(shop, 4) as worker:
+        [trigger] = worker.triggers.values()
+        wait_until(lambda: shop.completed() + trigger.counters["parked"] == 4)
+        assert sorted(parked.id for parked in trigger.declaration.history.scan_parked()) == refused
     assert shop.ran == ["m0", "m1", "m2", "m3"]
     assert shop.bodies("bad") == shop.bodies("last") == [name for name in shop.ran if name not in refused]
 

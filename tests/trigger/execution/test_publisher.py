@@ -133,7 +133,7 @@ def test_permanently_refused_send_fails_only_its_own_call(shop, error):
 
     shop.fault = FULL
     shop.order(*["bad"] * 4)
-    with shop.worker(concurrency=4):
+    with shop.worker(concurrency=4, in_doubt="dead_letter"):
         wait_until(lambda: shop.attempts and len(shop.attempts[-1]) == 4)
         shop.fault = refuse_one
         wait_until(lambda: shop.completed() == 4)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import anyio.to_thread
 import pytest
 
-from jmsclient import aio
+from jmsclient import Retry, aio
 from jmsclient.trigger.execution.thread_jobs import tracking_thread_jobs
 from tests.support.trigger.handlers import (
     run,
@@ -74,7 +74,7 @@ def test_message_is_in_doubt_if_its_handler_times_out_while_awaiting_a_thread(jm
     async def handle(delivery):
         await start(lambda: (ran.append(delivery.attempt), release.wait(60)))
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: ran)
     jms.clock.advance(101)
     assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
@@ -92,7 +92,7 @@ def test_message_is_in_doubt_if_anyio_delays_the_cancellation_until_its_thread_e
 
         await anyio.to_thread.run_sync(job)
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: ran)
     jms.clock.advance(101)
     assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
@@ -107,7 +107,7 @@ def test_message_is_retried_if_its_handler_times_out_before_anyio_gives_it_a_thr
             await limiter.acquire_on_behalf_of("another call")
         await anyio.to_thread.run_sync(ran.append, delivery.attempt, limiter=limiter)
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: limiters and limiters[0].statistics().tasks_waiting)
     jms.clock.advance(150)
     wait_until(lambda: ran or jms.in_doubt)
@@ -125,7 +125,7 @@ def test_message_is_in_doubt_if_its_own_thread_runs_while_it_waits_for_anyio(jms
         await limiter.acquire_on_behalf_of("another call")
         await anyio.to_thread.run_sync(thread.join, limiter=limiter)
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: limiters and limiters[0].statistics().tasks_waiting)
     jms.clock.advance(150)
     wait_until(lambda: len(ran) > 1 or jms.in_doubt)
@@ -143,7 +143,7 @@ def test_message_is_retried_if_its_handler_times_out_in_another_function_called_
         if delivery.attempt == 1:
             await run_sync()
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: ran)
     jms.clock.advance(150)
     wait_until(lambda: len(ran) > 1 or jms.in_doubt)
@@ -161,7 +161,7 @@ def test_message_is_in_doubt_if_its_thread_starts_between_the_timeout_and_the_ca
             await asyncio.sleep(0)
         await own_thread(lambda: release.wait(60))
 
-    run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
+    run(jms, worker_of("async", handle, timeout=100, retry=Retry(3, on=TimeoutError)), "a")
     wait_until(lambda: ran)
     jms.clock.advance(101)
     assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])

@@ -1,4 +1,4 @@
-"""A handler that gives different messages one `uuid`, or puts its message back, is warned, and its messages stay unchanged."""
+"""Without a durable history, a handler that gives different messages one `uuid`, or puts its message back, is only warned."""
 
 import logging
 
@@ -45,7 +45,7 @@ async def with_async_session(queue: str, session: aio.Session):
     ],
 )
 def test_splitter_is_warned_once_per_destination(jms, events, split, settings):
-    worker = Worker(history="sqlite:history.db")
+    worker = Worker(history="memory:")
     worker.trigger("orders", **settings)(split)
     jms.run(worker)
     for queue in ("north", "north", "south"):
@@ -140,7 +140,7 @@ def put_back_batch(deliveries: list[Delivery]):
     ],
 )
 def test_job_that_is_put_back_is_reported_once(jms, events, handler, settings):
-    worker = Worker(history="sqlite:history.db")
+    worker = Worker(history="memory:")
     worker.trigger("jobs", name="t", **settings)(handler)
     jms.run(worker)
     for uuid in (1, "2"):
@@ -162,7 +162,7 @@ def test_job_that_is_put_back_is_reported_once(jms, events, handler, settings):
     ],
 )
 def test_send_that_may_run_is_not_reported_as_put_back(jms, events, settings, queue, uuid):
-    worker = Worker(history="sqlite:history.db")
+    worker = Worker(history="memory:")
 
     @worker.trigger("jobs", **settings)
     def run(job: str, delivery: Delivery):
@@ -176,7 +176,7 @@ def test_send_that_may_run_is_not_reported_as_put_back(jms, events, settings, qu
 
 
 def test_rolled_back_send_is_not_reported_as_put_back(jms, events):
-    worker = Worker(history="sqlite:history.db")
+    worker = Worker(history="memory:")
 
     @worker.trigger("jobs", transacted=True)
     def run(job: Message, session: Session):

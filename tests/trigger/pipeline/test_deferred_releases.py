@@ -76,7 +76,7 @@ def test_kept_messages_do_not_wait_for_taken_ones(backend, calls, taken, policy,
     @worker.trigger(f"{Q}?readAheadAllowed=YES&readAheadClosePolicy={policy}", name="book", retry=Retry(1, first=TIMEOUT))
     def book(order: str):
         if taken == 1:
-            raise ConnectionError
+            raise ConnectionRefusedError
         started.set()
         gate.wait(TIMEOUT)
 

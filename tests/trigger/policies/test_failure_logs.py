@@ -27,7 +27,7 @@ def test_successful_retry_is_logged(jms: Jms, caplog: pytest.LogCaptureFixture) 
     @worker.trigger("orders", retry=Retry(3, first=0.001))
     def book(order: Order, delivery: Delivery) -> None:
         if delivery.attempt < order.count:
-            raise ConnectionError
+            raise ConnectionRefusedError
 
     jms.run(worker)
     for count in (3, 1):

@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 
 from jmsclient import Message, Retry, Status, TransientError, Worker, connect
+from jmsclient.cli.config_checks import check_start
+from jmsclient.errors import ConfigurationError
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
@@ -182,14 +184,22 @@ def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> No
         assert connection.administration.statistics(Q).messages_acknowledged == 1
 
 
-@pytest.mark.parametrize("with_history", [True, False])
-def test_trigger_does_not_dead_letter_to_its_own_queue(
-    with_manual_clock: WithManualClock, clock: ManualClock, with_history: bool
-) -> None:
+@pytest.mark.parametrize("history", [None, "memory:"])
+@pytest.mark.parametrize(("queue", "settings"), [("DLQ", {}), ("orders", {"error_destination": "orders", "in_doubt": "run"})])
+def test_trigger_on_its_own_dead_letter_queue_needs_a_durable_history(history, queue, settings) -> None:
+    worker = Worker("embedded:", history=history)
+    worker.trigger(queue, **settings)(FailingHandler())
+    with pytest.raises(ConfigurationError, match=r"own dead letter queue.*error_destination="):
+        check_start(worker)
+
+
+def test_trigger_does_not_dead_letter_to_its_own_queue(with_manual_clock: WithManualClock, clock: ManualClock) -> None:
     """A copy to the same queue would loop forever, or be discarded as a Duplicate."""
     url = f"embedded:own-{secrets.token_hex(6)}"
     handler = FailingHandler()
-    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock) if with_history else None))
+    history = MemoryHistory(clock=clock)
+    history.durable = True
+    worker = with_manual_clock(Worker(url, history=history))
     worker.trigger("queue:///DLQ")(handler)
     with connect_to(
         replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()
@@ -197,7 +207,7 @@ def test_trigger_does_not_dead_letter_to_its_own_queue(
         connection.create_session().create_producer("DLQ").send("!")
         with worker:
             assert handler.next() == ("!", 1)
-            for wait in (0.0, 0.1, 0.2, 0.4) if with_history else ():
+            for wait in (0.0, 0.1, 0.2, 0.4):
                 assert advance_to_next_call(handler, clock, wait)[0] == "!"
             for _ in range(20):
                 clock.advance(1.0)
