@@ -194,14 +194,14 @@ from jmsclient import Worker
 worker = Worker("embedded:?store=shop.db", name="shop", history="sqlite:history.db")
 
 
-@worker.trigger("topic:///prices", name="draw")
+@worker.trigger("topic:///prices", name="draw", subscription=None)
 def draw(price: str) -> None:
     if {bug}:
         raise KeyError("no unit")
     print("drew %s\\n" % price, end="", flush=True)
 
 
-@worker.trigger("topic:///prices", name="note")
+@worker.trigger("topic:///prices", name="note", subscription=None)
 def note(price: str) -> None:
     print("noted %s\\n" % price, end="", flush=True)
 """

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
+from jmsclient.cli.config_checks import check_start
 from jmsclient.destination import Queue
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
 from jmsclient.history import open_history
@@ -14,9 +15,8 @@ from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry, park_for_trigger
 from jmsclient.supervisor.plan import distribute_triggers
 from jmsclient.testing.scripted import ScriptedBackend
-from jmsclient.transport.capabilities import Capabilities
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.registry import find_backend
-from jmsclient.trigger.subscription import log_subscriptions
 from jmsclient.worker.health import Health
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -271,14 +271,27 @@ def test_subscription_comes_from_the_settings_file_and_spreads_over_processes(tm
 
 
 @pytest.mark.parametrize(
-    ("history", "subscription", "count"),
-    [("sqlite:history.db", None, 1), ("sqlite:history.db", "billing", 0), ("memory:", None, 0)],
+    ("history", "settings"),
+    [
+        ("sqlite:history.db", {"subscription": None}),
+        ("sqlite:history.db", {"subscription": "billing"}),
+        ("sqlite:history.db", {"non_persistent": "read_ahead"}),
+        ("memory:", {}),
+        (None, {}),
+    ],
 )
-def test_trigger_with_durable_history_and_no_subscription_warns_once(jms, caplog, history, subscription, count):
-    jms.run(worker := service([], worker=Worker(history=history), subscription=subscription))
-    worker.triggers[ORDERS].disable()
-    worker.triggers[ORDERS].enable()
-    assert sum("misses the messages that are published to topic:///orders" in text for text in warnings_of(caplog)) == count
+def test_topics_trigger_starts_if_it_has_chosen_or_has_no_durable_history(jms, history, settings):
+    jms.run(service(handled := [], worker=Worker(history=history), **settings))
+    jms.send(ORDERS, "17")
+    jms.settled()
+    assert handled == ["17"]
+
+
+def test_settings_file_can_choose_a_live_feed(tmp_path, monkeypatch):
+    (file := tmp_path / "jmsclient.toml").write_text('[triggers."*"]\nsubscription = false\n')
+    monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
+    [declaration] = check_start(service([], worker=Worker(history=f"sqlite:{tmp_path}/history.db")))
+    assert declaration.subscription is None
 
 
 def test_two_services_cannot_share_a_default_trigger_name_in_one_history(tmp_path, caplog):
@@ -344,7 +357,7 @@ def test_crash_everywhere_finds_a_repeated_effect_in_a_subscription(jms):
         jms.crash_everywhere(worker, [(ORDERS, "1")], check=check, prepare=handled.clear)
 
 
-def test_trigger_without_a_durable_history_warns_if_the_broker_drops_its_backlog(jms, caplog):
-    jms.run(worker := service([], worker=Worker(history="memory:")))
-    log_subscriptions(worker.triggers[ORDERS].declaration, Capabilities(topic_backlog_limit=1000))
-    assert sum("drops messages without notice once 1,000 wait" in text for text in warnings_of(caplog)) == 1
+def test_feed_without_read_ahead_is_refused_if_the_broker_drops_its_backlog():
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, topic_backlog_limit=1000)) as backend:
+        with pytest.raises(ConfigurationError, match="without notice once 1,000 wait .* subscription='NAME'"):
+            service([], worker=Worker(backend.url), subscription=None).start()

@@ -61,7 +61,7 @@ def history(stack, connect):
 def service(broker):
     def service(name, history, /, destination=TOPIC, *, outbox=None, options=None, **settings):
         worker = Worker(broker[0], name=name, history=history, outbox=outbox, options=options)
-        worker.trigger(destination, **settings)(lambda: None)
+        worker.trigger(destination, **{"subscription": None, **settings})(lambda: None)
         return worker
 
     return service

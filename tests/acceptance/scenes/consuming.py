@@ -1,9 +1,9 @@
 """Duplicate detection, selectors and batches."""
 
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
-from jmsclient import Delivery
+from jmsclient import ConfigurationError, Delivery
 from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import SEVERAL_POLLS, NotApplicable, expect, needing_right, numbers, wait_for_runs
 from tests.support.waiting import TIMEOUT, wait_until
@@ -98,6 +98,36 @@ def selector_matches_each_header_on_a_queue(stage):
     expect("other messages", sorted(stage.texts(stage.source, 6)), sorted(f"not {header}" for header in _HEADER_CASES))
 
 
+def live_feed(stage, handler, **settings):
+    """Return a worker on the topic without a subscription. It reads ahead if the broker would otherwise drop bursts."""
+    topic = stage.target.topic
+    if stage.connection.capabilities.topic_backlog_limit:
+        topic, settings["non_persistent"] = f"{topic}{'&' if '?' in topic else '?'}readAheadAllowed=1", "read_ahead"
+    return stage.worker(handler, topic, subscription=None, **settings)
+
+
+@scene
+def live_feed_runs_unless_the_broker_would_drop_its_bursts(stage):
+    stage.require("topics")
+    if (topic := stage.target.topic) is None:
+        raise NotApplicable("TOPIC")
+    runs = []
+
+    def show(price: str):
+        runs.append(price)
+
+    with ExitStack() as stack:
+        with needing_right("create a subscription"):
+            if stage.connection.capabilities.topic_backlog_limit:
+                with suppress(ConfigurationError), stage.worker(show, topic, subscription=None):
+                    raise AssertionError("a feed that does not read ahead has started")
+            stack.enter_context(live_feed(stage, show))
+        with needing_right("send to the topic"):
+            stage.send("tea", to=topic)
+        wait_for_runs(runs, 1)
+    expect("handler runs", runs, ["tea"])
+
+
 @scene
 def selector_matches_each_header_on_a_topic(stage):
     stage.require("selectors", "topics")
@@ -110,7 +140,7 @@ def selector_matches_each_header_on_a_topic(stage):
 
     with ExitStack() as stack:
         with needing_right("create a subscription"):
-            stack.enter_context(stage.worker(page, topic, selector=_HEADER_SELECTOR))
+            stack.enter_context(live_feed(stage, page, selector=_HEADER_SELECTOR))
         with needing_right("send to the topic"):
             send_header_cases(stage, topic)
         if stage.connection.metadata.provider_name == "QpidJMS":  # it does not tell which broker it talks to

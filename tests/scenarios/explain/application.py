@@ -26,7 +26,7 @@ TRIGGERS: dict[str, tuple[str, dict[str, Any]]] = {
     "bypass": ("{}", {"non_persistent": "bypass"}),
     "delivers_all": ("{}" + _FLAGS + "DELIVER_ALL", _READS_AHEAD),
     "delivers_current": ("{}" + _FLAGS + "DELIVER_CURRENT", _READS_AHEAD),
-    "live_feed": ("topic:///{}", {}),
+    "live_feed": ("topic:///{}", {"subscription": None}),
     "subscribes": ("topic:///{}", {"subscription": True}),
 }
 """Each trigger's destination and settings. A trigger with `non_persistent` gets non-persistent messages."""
@@ -65,5 +65,5 @@ def _add_trigger(worker: Worker, prefix: str, name: str, *, holds: bool) -> None
         error_destination=f"{prefix}.failed",
         lease=3,
         prefetch=10,
-        **settings | {key: value for key, value in own.items() if key in settings},
+        **settings | {key: value for key, value in own.items() if settings.get(key)},
     )(handle)

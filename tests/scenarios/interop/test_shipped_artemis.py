@@ -79,7 +79,7 @@ def test_other_kind_with_the_name_of_the_reply_address_gets_no_copy(shipped_arte
 def test_caller_of_a_topic_gets_its_reply_on_a_queue_or_a_topic(shipped_artemis, name, tmp_path, outbox):
     worker = Worker(shipped_artemis.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
-    @worker.trigger(Topic(name), outbox=outbox)
+    @worker.trigger(Topic(name), subscription=None, outbox=outbox)
     def quote(article: str, delivery: Delivery):
         delivery.reply("450")
 

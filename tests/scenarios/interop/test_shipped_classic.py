@@ -7,11 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from jmsclient import Delivery, Message, Queue, Topic, Worker, connect
+from jmsclient import ConfigurationError, Delivery, Message, Queue, Topic, Worker, connect
 from tests.support.brokers.other_clients import StompProgram
 from tests.support.cli import environment
 from tests.support.fork_server import run_python
-from tests.support.recorded import named
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -43,20 +42,11 @@ def url(request, shipped_classic):
     return getattr(shipped_classic, request.param)
 
 
-@pytest.mark.parametrize(("subscription", "count"), [(None, 1), ("feed", 0)])
-def test_feed_without_a_subscription_is_warned_once(shipped_classic, name, events, subscription, count):
+def test_feed_without_a_subscription_is_refused(shipped_classic, name):
     worker = Worker(shipped_classic.url, name=name, history=None)
-
-    @worker.trigger(Topic(name), name="feed", subscription=subscription)
-    def ignore(message: Message):
-        pass
-
-    with worker:
-        worker.triggers["feed"].disable()
-        worker.triggers["feed"].enable()
-    warnings = named(events, "no_subscription")
-    assert len(warnings) == count
-    assert all(text in warning.text for warning in warnings for text in ("1,000", "subscription=", "openwire://", "read ahead"))
+    worker.trigger(Topic(name), subscription=None)(lambda: None)
+    with pytest.raises(ConfigurationError, match=r"1,000 .* subscription=.* openwire://.* read ahead"):
+        worker.start()
 
 
 def test_subscription_keeps_a_burst(shipped_classic, stomp, name):
