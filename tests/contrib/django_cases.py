@@ -17,6 +17,7 @@ from django.db import connection, connections, transaction
 from shop.models import Invoice, Order
 
 from jmsclient import ConfigurationError, Delivery, Middleware, TransientError, connect
+from jmsclient.cli.config_checks import check_start
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, outbox
 from jmsclient.history import HistoryTransaction
 from jmsclient.trigger.policies.in_doubt_text import instructions
@@ -325,13 +326,20 @@ def test_missing_tables_error_suggests_migrate(capsys):
         ({"RELAY": "no"}, "expected bool"),
         ({"NAMESPACE": ""}, "is empty"),
         ({"DATABASE": "other"}, "no alias 'other'"),
-        ({"HISTORY": "postgresql://host/shop"}, "does not include ORM writes"),
     ],
 )
 def test_system_check_explains_a_wrong_setting(settings, setting, text):
     settings.JMSCLIENT = setting
     (problem,) = checks.run_checks()
     assert text in problem.msg
+
+
+@pytest.mark.parametrize("url", ["postgresql://history.example.com/shop", "sqlite:history.db"])
+def test_atomic_handler_is_refused_if_the_history_is_a_url(settings, url):
+    settings.JMSCLIENT = {"URL": "embedded:", "HISTORY": url}
+    for attempt in (DjangoWorker.start, check_start):
+        with pytest.raises(ConfigurationError, match="would be outside that transaction"):
+            attempt(DjangoWorker())
 
 
 def test_middleware_is_loaded_by_path(settings):

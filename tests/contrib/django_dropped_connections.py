@@ -10,8 +10,9 @@ import pytest
 from django.db import connection
 from shop.models import Order
 
-from jmsclient import HistoryUnavailableError
+from jmsclient import HistoryUnavailableError, Status
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, connections
+from jmsclient.testing import ScriptedBackend
 from tests.support.servers.firewall import Firewall
 from tests.support.waiting import wait_until
 
@@ -47,6 +48,25 @@ def test_health_check_before_handler_times_out(jms, firewall, monkeypatch):
     jms.send("in", "1")
     jms.send("in", "2")
     assert (jms.dead_letters, Order.objects.count()) == ([], 2)
+
+
+def test_resolver_gets_a_working_connection(firewall, settings, monkeypatch):
+    monkeypatch.setattr(connections, "PING_TIMEOUT", 1.0)
+    counts = []
+
+    def resolve(request):
+        counts.append(Order.objects.count())
+        firewall.drop_connections()
+        return Status.DUPLICATE
+
+    with ScriptedBackend() as backend:
+        settings.JMSCLIENT = {"URL": backend.url, "HISTORY": None, "RELAY": False}
+        worker = DjangoWorker(discover=False)
+        worker.trigger("in", resolver=resolve)(lambda: None)
+        with worker:
+            backend.deliver("in", ["1", "2"], delivery_count=2)
+            wait_until(lambda: len(backend.settlements) == 2)
+    assert counts == [0, 0]
 
 
 def test_connection_of_finished_thread_is_closed(monkeypatch):

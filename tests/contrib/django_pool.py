@@ -1,5 +1,6 @@
 """Tests Django's pool on PostgreSQL. `test_django.py` runs these tests in a separate pytest process."""
 
+import asyncio
 import os
 from contextlib import ExitStack
 from uuid import uuid4
@@ -134,6 +135,25 @@ def test_atomic_handler_leaves_read_only_connections_after_one_failure(shop, poo
             taken.enter_context(pool.connection()).execute("SET default_transaction_read_only = on")
     shop.assert_further_orders_are_booked()
     assert len(calls) == SIZE + 2
+
+
+@pytest.mark.parametrize("handler", [plain, awaited])
+def test_other_handler_leaves_read_only_connections_after_one_failure(shop, pool, handler):
+    shop.start(handler)
+    with ExitStack() as taken:
+        for _ in range(SIZE):
+            taken.enter_context(pool.connection()).execute("SET default_transaction_read_only = on")
+    shop.order(SIZE)
+    assert Order.objects.count() == SIZE
+
+
+def test_job_on_another_thread_gets_a_working_connection(shop):
+    async def handle(cents: str):
+        await asyncio.to_thread(plain, cents)
+
+    shop.start(handle)
+    end_connections()
+    shop.assert_further_orders_are_booked()
 
 
 @pytest.mark.parametrize(("handler", "expected"), [(plain, 1), (awaited, 1), (atomic, 0)])

@@ -27,9 +27,6 @@ def check_settings(**_: Any) -> list[Any]:
     except ConfigurationError as error:
         return [checks.Error(str(error), id="jmsclient.E001")]
     problems = []
-    if (settings.history or "").lower().startswith(("postgres", "mysql", "mariadb")):
-        text = "JMSCLIENT['HISTORY'] is a database URL, so a HistoryTransaction does not include ORM writes"
-        problems.append(checks.Warning(text, hint="Remove the key to keep the history in Django's database.", id="jmsclient.W001"))
     for alias in sorted(aliases):
         problems += [*_check_routers(alias), *_check_sqlite(alias)]
     return problems

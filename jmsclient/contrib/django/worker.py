@@ -17,10 +17,13 @@ from jmsclient.contrib.django.connections import ConnectionMiddleware
 from jmsclient.contrib.django.database import VENDORS, DjangoDatabase, connection_for
 from jmsclient.contrib.django.history import DjangoHistory
 from jmsclient.contrib.django.testing import release_relay_leases, require_test_database
+from jmsclient.destination import display_name
 from jmsclient.events import logger_of
 from jmsclient.history import DocumentHistory
 from jmsclient.outbox import Outbox
+from jmsclient.trigger.declaration.binding import takes_transaction
 from jmsclient.worker.environment import DeclaredTrigger, WorkerEnvironment
+from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import config_of
 
 
@@ -60,6 +63,23 @@ class DjangoWorker(Worker):
         has_project_middleware = any(layer is not self._connections for layer in declaration.middleware)
         begins_first = declaration.same_transaction and declaration.batch == 1 and not has_project_middleware
         return history_alias(declaration.history.display_url) if begins_first and declaration.history is not None else None
+
+    def _new_run(self, thread: int | None, *, will_start: bool = True) -> WorkerRun:
+        self._check_atomic_handlers()
+        return super()._new_run(thread, will_start=will_start)
+
+    def _check_atomic_handlers(self) -> None:
+        """Refuse an atomic handler if the project's history is not in Django's database, unless its trigger names its own."""
+        config = config_of(self)
+        history = self._project_settings.history if config.isolated else config.settings()["history"]
+        if history is None or history_alias(history) is not None:
+            return
+        for name, definition in config.application_registry.definitions.items():
+            if "history" not in definition.settings and takes_transaction(definition.function):
+                raise ConfigurationError(
+                    f"trigger {display_name(name)!r} takes a HistoryTransaction, but the history is a URL, so the ORM's writes "
+                    "would be outside that transaction; remove JMSCLIENT['HISTORY'], or give the trigger history=\"django:\""
+                )
 
     def _relays_outbox(self) -> bool:
         # Under the `jms` fixture the worker always relays, because a test has no separate relay process.
