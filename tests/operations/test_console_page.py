@@ -11,9 +11,9 @@ import pytest
 from starlette.responses import HTMLResponse
 
 from jmsclient import AcknowledgeMode, Message
+from jmsclient.message import dead_letter as names
 from jmsclient.message.dead_letter import DeadLetterRecord, with_changes
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
-from jmsclient.message import dead_letter as names
 from jmsclient.web.server import HttpServer
 from tests.support.browser import Visit, click_link, wait_for_text, wait_for_updates
 from tests.support.shop import HOSTILE, TOKEN, Shop

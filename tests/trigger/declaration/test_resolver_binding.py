@@ -1,4 +1,4 @@
-"""A resolver takes the body, the Message or the request by annotation, and every earlier form keeps the request."""
+"""A resolver takes the body, the Message or the request by annotation, and is refused if its signature does not say which."""
 
 import functools
 from collections.abc import Hashable
@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, ResolverRequest, Status, Worker
-from jmsclient.trigger.declaration import resolver_binding
 from jmsclient.trigger.declaration.resolver_binding import bind_resolver
 from tests.support.recorded import named
 from tests.support.waiting import wait_until
@@ -32,16 +31,9 @@ class Plain:
     pass
 
 
-@pytest.fixture(autouse=True)
-def forget_warnings():
-    resolver_binding._warn_of_request.cache_clear()
-
-
-def taking(annotation):
-    def resolver(first):
-        return first
-
-    resolver.__annotations__["first"] = annotation
+def taking(annotation, name="first"):
+    resolver = (lambda request: request) if name == "request" else (lambda first: first)
+    resolver.__annotations__[name] = annotation
     return resolver
 
 
@@ -68,37 +60,35 @@ def test_annotation_chooses_the_body_or_the_message(decode, annotation, expected
 @each_decoder
 @pytest.mark.parametrize(
     "annotation",
-    [
-        *(Any, object, Hashable, HasId, HasId | None, TypeVar("T"), "only_typing.ResolverRequest", "1 / 0"),
-        *(ResolverRequest, ResolverRequest | None, ResolverRequest | Order, Annotated[ResolverRequest, "why"]),
-    ],
+    [ResolverRequest, ResolverRequest | None, ResolverRequest | Order, Annotated[ResolverRequest, "why"], "typed.ResolverRequest"],
 )
-def test_released_annotation_keeps_the_request(decode, annotation, caplog):
-    assert (bind_resolver(taking(annotation), decode, None)(REQUEST), caplog.text) == (REQUEST, "")
+def test_annotation_chooses_the_request(decode, annotation):
+    assert bind_resolver(taking(annotation), decode, None)(REQUEST) is REQUEST
 
 
 @each_decoder
-def test_released_signature_keeps_the_request_and_its_defaults(decode):
+@pytest.mark.parametrize("annotation", [Any, object, Hashable, HasId, HasId | None, TypeVar("T")])
+def test_parameter_without_a_usable_annotation_must_be_named_request(decode, annotation):
+    assert bind_resolver(taking(annotation, "request"), decode, None)(REQUEST) is REQUEST
+    with pytest.raises(ConfigurationError, match=r"'first' cannot be filled.*name the first one `request`"):
+        bind_resolver(taking(annotation), decode, None)
+
+
+@each_decoder
+def test_name_chooses_the_request_and_other_parameters_keep_their_defaults(decode):
     def with_defaults(request, ledger: dict = "own", order: Order = None, *, message: Message = None):
         return request if (ledger, order, message) == ("own", None, None) else None
 
-    for resolver in (with_defaults, lambda request=None: request, lambda *all_: all_[0], Mock(side_effect=lambda request: request)):
+    lambdas = (lambda request=None: request, lambda _: _, lambda _request: _request, lambda *_: _[0])
+    for resolver in (with_defaults, *lambdas, Mock(side_effect=lambda request: request)):
         assert bind_resolver(resolver, decode, None)(REQUEST) is REQUEST
 
 
-def test_decorator_that_makes_the_body_keeps_the_request(caplog):
-    resolver = taking(Order)
-    wrapper = functools.wraps(resolver)(lambda request: resolver(Order(int(request.id))))
-    assert (bind_resolver(wrapper, None, None)(REQUEST), caplog.text) == (Order(17), "")
-
-
-@pytest.mark.parametrize(
-    "resolver",
-    [*map(taking, [int, Plain, Delivery, "OnlyTyping", "PayRequest", [1]]), functools.wraps(taking(Order))(lambda value: value)],
-)
-def test_parameter_that_cannot_get_a_body_gets_the_request_with_a_warning(resolver, caplog):
-    assert bind_resolver(resolver, None, None)(REQUEST) is REQUEST
-    assert "gets a ResolverRequest and not the body" in caplog.text
+@pytest.mark.parametrize("name", ["first", "request"])
+@pytest.mark.parametrize("annotation", [int, Plain, Delivery, "OnlyTyping", "PayRequest", [1], "1 / 0"])
+def test_annotation_that_no_body_can_satisfy_is_refused(annotation, name):
+    with pytest.raises(ConfigurationError, match="annotate each parameter"):
+        bind_resolver(taking(annotation, name), None, None)
 
 
 def without_wraps(function):
@@ -106,32 +96,27 @@ def without_wraps(function):
 
 
 @pytest.mark.parametrize("outer", [lambda function: function, passing_on, without_wraps])
-@pytest.mark.parametrize(("annotation", "warns"), [(Order, True), (Message, True), (ResolverRequest, False), (Any, False)])
-def test_decorator_without_wraps_keeps_the_request_and_warns_if_it_hides_a_body(outer, annotation, warns, caplog):
-    assert bind_resolver(outer(without_wraps(taking(annotation))), None, None)(REQUEST) is REQUEST
-    assert ("add @functools.wraps" in caplog.text) is warns
+def test_decorator_without_wraps_is_refused(outer):
+    with pytest.raises(ConfigurationError, match=r"add @functools\.wraps"):
+        bind_resolver(outer(without_wraps(taking(Order))), None, None)
 
 
-def test_decorator_without_wraps_may_hide_an_annotation_that_raises():
-    @dataclass
-    class Broken:
-        total: "functools.Missing"
+def test_decorator_that_makes_the_body_gets_the_request_only_without_wraps():
+    resolver = taking(Order)
 
-    assert bind_resolver(without_wraps(taking(Broken)), None, None)(REQUEST) is REQUEST
+    def wrapper(request):
+        return resolver(Order(int(request.id)))
 
-
-def test_decorator_without_wraps_may_fill_further_parameters():
-    def resolver(ledger, request):
-        return request
-
-    assert bind_resolver(lambda *arguments: resolver({}, *arguments), None, None)(REQUEST) is REQUEST
+    assert bind_resolver(wrapper, None, None)(REQUEST) == Order(17)
+    with pytest.raises(ConfigurationError, match=r"remove its @functools\.wraps"):
+        bind_resolver(functools.wraps(resolver)(wrapper), None, None)
 
 
 @pytest.mark.parametrize("outer", [lambda function: function, passing_on])
-def test_decorator_that_reads_the_requests_message_keeps_the_request(outer):
-    resolver = taking(Message)
-    for wrapper in (lambda *arguments: resolver(arguments[0].message), lambda first: resolver(first.message)):
-        assert bind_resolver(outer(functools.wraps(resolver)(wrapper)), None, None)(REQUEST) is REQUEST.message
+def test_decorator_gets_the_body_whatever_its_code_mentions(outer):
+    resolver, audit = taking(Order), Mock()
+    for wrapper in (lambda *arguments: audit.message() and resolver(*arguments), lambda body: resolver(body)):
+        assert bind_resolver(outer(functools.wraps(resolver)(wrapper)), None, None)(REQUEST) == Order(17)
 
 
 def test_request_and_message_can_stand_beside_the_body():
@@ -152,6 +137,7 @@ def with_request(order: Order, request: ResolverRequest): ...
     [
         (two_bodies, "only one parameter"),
         (lambda: None, "takes no argument"),
+        (lambda order: None, "'order' cannot be filled"),
         (lambda request, ledger: None, "'ledger' cannot be filled"),
         (functools.wraps(with_request)(lambda order: None), "its decorator"),
         ("was_booked", "expected a function"),

@@ -129,15 +129,15 @@ def test_stop_cancels_a_wrapped_resolver_on_the_applications_loop_and_keeps_its_
 
 
 @pytest.mark.rule("TR-60")
-def test_monitor_that_returns_a_coroutine_counts_as_true_and_is_logged_once(backend, events, caplog):
+def test_monitor_that_returns_a_coroutine_has_failed(backend, events):
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, on_retry_failure="suspend", monitor=lambda: is_new(None), options=TriggerOptions(monitor_interval=0.01))
     def book(body: str):
-        if len(named(events, "resumed")) < 3:
-            raise TransientError("the ledger is closed")
+        raise TransientError("the ledger is closed")
 
     with worker:
         backend.deliver(Q, "tea")
-        wait_until(lambda: len(named(events, "resumed")) >= 3)
-    assert caplog.text.count("its monitor returned a coroutine") == 1
+        wait_until(lambda: len(named(events, "monitor_failed")) >= 2)
+    assert "use a blocking client" in named(events, "monitor_failed")[0].text
+    assert not named(events, "resumed")
