@@ -358,6 +358,6 @@ def test_crash_everywhere_finds_a_repeated_effect_in_a_subscription(jms):
 
 
 def test_feed_without_read_ahead_is_refused_if_the_broker_drops_its_backlog():
-    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, topic_backlog_limit=1000)) as backend:
-        with pytest.raises(ConfigurationError, match="without notice once 1,000 wait .* subscription='NAME'"):
-            service([], worker=Worker(backend.url), subscription=None).start()
+    refusal = pytest.raises(ConfigurationError, match=r"without notice once 1,000 wait .* subscription='NAME'")
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, topic_backlog_limit=1000)) as backend, refusal:
+        service([], worker=Worker(backend.url), subscription=None).start()
