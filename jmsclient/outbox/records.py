@@ -23,6 +23,7 @@ from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 from jmsclient.message.commit_groups import commit_group
 from jmsclient.message.envelope import EnvelopeContent, decode, encode
+from jmsclient.outbox.brokers import with_brokers, without_brokers
 from jmsclient.transport.contract import Peer
 
 _PEER = Peer(product="outbox", version="")
@@ -73,29 +74,35 @@ def new_content(destination: Destination, body: object, options: Mapping[str, An
     return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=clock.wall(), **send_options)
 
 
-def to_record(destination: Destination, content: PlainContent, key: object, *, store_delays: bool = True) -> Outgoing:
+def to_record(
+    destination: Destination, content: PlainContent, key: object, *, store_delays: bool = True, brokers: Sequence[str] = ()
+) -> Outgoing:
     """Add a `uuid` and the current trace context to a message that lacks them, and encode it.
 
     With `store_delays`, the delivery time moves from the message to the record. A relay whose clock is behind then cannot ask the
-    broker for the rest of the delay, which the broker might refuse.
+    broker for the rest of the delay, which the broker might refuse. `brokers` has the addresses of the message's broker, if known.
     """
     if store_delays and (due := content.delivery_time) is not None:
         content.delivery_time = None
-        return DelayedOutgoing.of(to_record(destination, content, key), min(due, LATEST_DUE))
+        return DelayedOutgoing.of(to_record(destination, content, key, brokers=brokers), min(due, LATEST_DUE))
     assert content.message_id is not None
     content.add_properties({"uuid": content.message_id.removeprefix("ID:")})
     if (tracer := instruments.tracer) is not None:
         with tracer.sending(_PEER, destination) as span:
             span.inject([content])
-    if key is None:
-        return Outgoing(destination.route, "", encode(content))
-    stored_key = _stored_key(str(key))
+    queue, implies_route = (destination.route, True) if key is None else _ordered_queue(destination)
+    if brokers:  # the route is always stored, because an older relay would take the whole name for the destination
+        queue, implies_route = with_brokers(queue, brokers), False
+    prefix = b"" if implies_route else b"%b%b\n" % (_ROUTE_PREFIX, destination.route.encode())
+    return Outgoing(queue, "" if key is None else _stored_key(str(key)), prefix + encode(content))
+
+
+def _ordered_queue(destination: Destination) -> tuple[str, bool]:
+    """Return the outbox queue of a message with a key, and whether a relay finds the route without a line for it."""
     address = plain_address(destination.address)
-    route = destination.route
-    exchange = _EXCHANGE.match(address)
-    is_default_route = route == (destination.address if exchange else address)
-    prefix = b"" if is_default_route else b"%b%b\n" % (_ROUTE_PREFIX, route.encode())
-    return Outgoing(exchange[0] if exchange else address, stored_key, prefix + encode(content))
+    if exchange := _EXCHANGE.match(address):
+        return exchange[0], destination.route == destination.address
+    return address, destination.route == address
 
 
 @lru_cache(maxsize=1024)
@@ -128,7 +135,7 @@ def destination_of(queue: str, row: Row) -> str:
     if key and _EXCHANGE.match(queue):
         with suppress(MessageFormatError):  # Ignore an invalid envelope here, because `from_record` raises the error later.
             return str(decode(envelope).header("destination"))
-    return queue
+    return without_brokers(queue)
 
 
 def is_addressed_to(destination: str, address: str) -> bool:

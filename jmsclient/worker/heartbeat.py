@@ -21,7 +21,6 @@ from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, NoticeBoard
 from jmsclient.worker.error_destinations import record_error_destination
-from jmsclient.worker.shared_outboxes import SharedOutboxCheck
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 REQUESTS = "requests.1"
@@ -43,7 +42,7 @@ RECORD_INTERVAL = 3600.0
 class HeartbeatRecord(TypedDict):
     """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success.
 
-    `reads` lists the optional entry formats that the worker understands. `brokers` has the hosts and ports in its URL, and
+    `reads` lists the optional entry formats that the worker understands. `brokers` has the addresses in its URL, and
     `outboxes` the triggers whose outboxes it relays from this history.
     """
 
@@ -77,7 +76,6 @@ class Heartbeat:
         histories = [trigger.declaration.history for trigger in run.triggers.values()]
         self._boards = {history.notices for history in histories if history is not None and history.notices is not None}
         self._brokers = brokers
-        self._outbox_checks = [SharedOutboxCheck(board, brokers, self._outboxes(board)) for board in self._boards]
         self._interval = interval or 0.0
         self._run_id = run_id(run)
         self._results: FIFOCache[str, str] = FIFOCache(100)
@@ -100,8 +98,6 @@ class Heartbeat:
         self._record_error_destinations()
         while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._send_heartbeat(board) for board in self._boards]
-            for outbox_check in self._outbox_checks:
-                outbox_check.check()
             self._record_error_destinations()
         for board in self._posted_boards:
             with suppress(JmsClientError):  # the status will expire instead

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from jmsclient.clock import Clock
 from jmsclient.history.contract import DocumentHistory
@@ -14,7 +14,13 @@ class Relays(dict[str, Relay]):
     """The running outbox relays by trigger name. Relays that use the same store share one `monitor`."""
 
     def start(
-        self, database: DocumentHistory, trigger: str, resources: SendResources, clock: Clock, on_failed: Callable[[], None]
+        self,
+        database: DocumentHistory,
+        trigger: str,
+        resources: SendResources,
+        clock: Clock,
+        on_failed: Callable[[], None],
+        brokers: Sequence[str] | None = None,
     ) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
         store = database.outbox
@@ -29,6 +35,7 @@ class Relays(dict[str, Relay]):
             monitor=monitor,
             database=database,
             resources=resources,
+            brokers=brokers,
         )
         relay.start()
         return relay

@@ -30,6 +30,15 @@ def store_refused(shop, refused, waiting=0, name="invoice"):
     shop.history.outbox.settle(QUEUE, "relay", [], {row[0]: f"no queue:///invoices {HOSTILE}" for row in rows})
 
 
+@pytest.mark.rule("TR-81")
+def test_messages_that_no_worker_sends_are_a_problem(open_shop):
+    shop = open_shop(bodies=False)
+    outgoing = [to_record(Queue("invoices"), new_content(Queue("invoices"), "left", {}), None, brokers=["south:1"])]
+    shop.history.exchange([Complete(trigger="removed", id="1", token="t", outgoing=outgoing)])
+    text = shop.wait_for_problem("No worker sends")["text"]
+    assert all(words in text for words in ("'removed' has 1 unsent", "south:1", "jmsclient outbox run"))
+
+
 def waiting_destinations(shop):
     return [destination_of(QUEUE.destination, row) for row in shop.history.outbox.take(QUEUE, "relay", 60)]
 
@@ -68,7 +77,7 @@ def test_refused_messages_are_inspected_and_repaired_with_a_token(open_shop):
 
 def test_delayed_messages_are_counted_and_are_no_problem(shop):
     content = new_content(Queue("reminders"), "x", {"delivery_delay": 3600})
-    shop.history.exchange([Complete(trigger="book", id="1", token="t", outgoing=[to_record(Queue("reminders"), content, None)])])
+    shop.history.exchange([Complete(trigger="", id="1", token="t", outgoing=[to_record(Queue("reminders"), content, None)])])
     now = shop.poll("now", lambda now: now["outbox"]["items"] and not now["problems"])
     assert [(row["name"], row["waiting"], row["delayed"], row["age"]) for row in now["outbox"]["items"]] == [("reminders", 0, 1, 0)]
 

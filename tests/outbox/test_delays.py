@@ -103,7 +103,7 @@ def test_another_worker_sends_a_handlers_delayed_message(history, url, broker, r
     broker.create_session().create_producer("orders").send("7")
     with reminding_worker(DAY, url, history=history) as first:
         wait_until(lambda: first.triggers["remind"].counters["completed"] == 1)
-    assert history.outbox.count_delayed("remind")["queue:///reminders"][0] == 1
+    assert [count for count, _ in history.outbox.count_delayed("remind").values()] == [1]
     clock = FastForwardClock()
     clock.advance(DAY)
     with Relay(history.outbox, core_of(broker).transport, None, clock=clock):

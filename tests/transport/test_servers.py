@@ -11,7 +11,8 @@ from jmsclient_jvm.backend import JvmBackend
 @pytest.mark.parametrize(
     ("url", "servers"),
     [
-        ("amqp://app:secret@North/shop?declare=no", "north:5672"),
+        ("amqp://app:secret@North/shop?declare=no", "north:5672/shop"),
+        ("failover:(amqp://north/%2F,amqp://north//,amqp://north?vhost=a%20b)", "north:5672 north:5672/a%20b"),
         ("amqps://[::1]", "[::1]:5671"),
         ("failover:(amqp://app:secret@south:01,amqp://north,amqp://north:5672)", "north:5672 south:1"),
         ("artemis://app:secret@north,south:1?classpath=lib", "north:61616 south:1"),
@@ -21,7 +22,8 @@ from jmsclient_jvm.backend import JvmBackend
         ("jvm://app:secret@?factory=Factory", ""),
         ("openwire://north?set.brokerURL=tcp://south:1", ""),
         ("failover:(ibmmq://north/QM1?channel=APP,ibmmq:///QM1?ccdt=table.json)", ""),
-        ("embedded:north", ""),
+        ("embedded:north", "embedded:north"),
+        ("embedded:", ""),
     ],
 )
 def test_servers_have_ports_and_no_credentials(url, servers):

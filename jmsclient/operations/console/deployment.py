@@ -19,6 +19,7 @@ from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
+from jmsclient.outbox.relay import Relay
 from jmsclient.worker import Worker
 from jmsclient.worker.status import OperatorRequest, apply_request, status_of
 from jmsclient.worker.worker import config_of, current_run
@@ -85,6 +86,10 @@ class Deployment:
         """Return the stores that may hold unsent messages. Raises the errors of `open_history`."""
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
 
+    def local_relays(self) -> list[Relay]:
+        """Return the outbox relays that run in this process."""
+        return []
+
     def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
         """Send an optional request to the directly reachable processes. Return their snapshots and one error per failure.
 
@@ -139,6 +144,9 @@ class WorkerDeployment(Deployment):
     def outboxes(self) -> list[OutboxStore]:
         outbox = config_of(self._worker).outbox
         return super().outboxes() + ([] if outbox is None else [outbox.store])
+
+    def local_relays(self) -> list[Relay]:
+        return list(self._worker.relays.values())
 
     def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
         if self._children is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import asdict
 
 from jmsclient.destination import Destination, with_display_names
@@ -14,11 +14,15 @@ from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey, diges
 from jmsclient.operations.console.polled_query import MAX_TTL, MIN_TTL
 from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in
+from jmsclient.outbox.brokers import brokers_of, without_brokers
+from jmsclient.worker.stranded_messages import by_trigger_and_broker, describe_stranded, is_stranded, relaying_workers
 
 REFUSED = "refused"
 """The kind of a refused message's key, and its state."""
 TTL_PER_COUNTING_SECOND = 20
 """Seconds to reuse a count of delayed messages per second that it took. An SQL store reads an index entry for each message."""
+TTL_PER_SCANNING_SECOND = 200
+"""Seconds to reuse a store's list of triggers per second that it took."""
 
 
 class OutboxCounts:
@@ -28,25 +32,53 @@ class OutboxCounts:
         self._deployment = deployment
         self._delayed: dict[tuple[OutboxStore, str], tuple[float, dict[str, tuple[int, float]]]] = {}
         """The expiry time and result of the last `count_delayed`, by store and trigger."""
+        self._triggers: dict[OutboxStore, tuple[float, list[str]]] = {}
+        """The expiry time and result of each store's last `triggers`."""
 
-    def rows(self, triggers: Iterable[str]) -> list[Json]:
-        """Return a row per outbox queue of application code and these triggers. Raises HistoryUnavailableError."""
+    def rows(self, triggers: Collection[str]) -> list[Json]:
+        """Return a row per outbox queue. `triggers` are always checked, and others less often. Raises HistoryUnavailableError."""
         # Remove duplicates, because two outbox stores may use the same tables.
         unique = {
             OutboxQueue(backlog.trigger, backlog.destination): (store, backlog)
-            for trigger in (APPLICATION, *triggers)
             for store in self._deployment.outboxes()
+            for trigger in {APPLICATION, *triggers, *self._stored_triggers(store)}
             for backlog in self._backlog(store, trigger)
         }
+        advice = self._advice_for_stranded(unique.values())
         return [
             asdict(backlog)
             | {
-                "name": short_name(queue.destination),
+                "destination": without_brokers(queue.destination),
+                "brokers": brokers_of(queue.destination),
+                "stranded": advice.get(backlog),
+                "name": short_name(without_brokers(queue.destination)),
                 "trigger_name": short_name(queue.trigger),
                 "refused_since": oldest_refusal_time(store, queue) if backlog.refused else None,
             }
             for queue, (store, backlog) in sorted(unique.items())
         ]
+
+    def _advice_for_stranded(self, backlogs: Collection[tuple[OutboxStore, OutboxBacklog]]) -> dict[OutboxBacklog, str]:
+        """Return a text for each backlog that no running worker will send."""
+        if all(backlog.trigger == APPLICATION for _, backlog in backlogs):
+            return {}
+        histories = self._deployment.histories().values()
+        workers = [worker for history in histories for worker in relaying_workers(history, self._deployment.local_relays())]
+        advice: dict[OutboxBacklog, str] = {}
+        for history in histories:
+            stranded = [backlog for store, backlog in backlogs if store is history.outbox and is_stranded(backlog, workers)]
+            for group in by_trigger_and_broker(stranded).values():
+                advice |= dict.fromkeys(group, as_text(describe_stranded(history, group)))
+        return advice
+
+    def _stored_triggers(self, store: OutboxStore) -> list[str]:
+        """Return the triggers that have messages, including those of no known worker. On Redis, this scans the keys."""
+        started = time.monotonic()
+        expiry, triggers = self._triggers.get(store, (started, []))
+        if expiry <= started:
+            triggers = store.triggers()
+            self._triggers[store] = started + TTL_PER_SCANNING_SECOND * (time.monotonic() - started), triggers
+        return triggers
 
     def _backlog(self, store: OutboxStore, trigger: str) -> list[OutboxBacklog]:
         started = time.monotonic()

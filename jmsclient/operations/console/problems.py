@@ -295,7 +295,12 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
         text += f" {pluralize(held, 'later message is', 'later messages are')} held behind them." if held else ""
         since = min(filter(None, (backlog.get("refused_since") for backlog in items)), default=None)
         yield Problem("outbox:refused", "wrong", title, text, "See why", ("outbox",), since=since)
-    if (age := max((backlog["age"] for backlog in items), default=0.0)) > MAX_OUTBOX_AGE:
+    stranded = {
+        ",".join([backlog["trigger"], *backlog["brokers"]]): backlog["stranded"] for backlog in items if backlog.get("stranded")
+    }
+    for key, text in stranded.items():
+        yield Problem(f"outbox:stranded:{key}", "wrong", "No worker sends these outbox messages", f"The {text}.")
+    if (age := max((backlog["age"] for backlog in items if not backlog.get("stranded")), default=0.0)) > MAX_OUTBOX_AGE:
         text = "Check that a relay runs and that the destination accepts messages."
         yield Problem("outbox:late", "look", "Outbox messages have waited over a minute", text, since=overview["at"] - age)
 

@@ -11,9 +11,13 @@ from jmsclient.trigger.state.publication import group_repeated_ids
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-def stage(key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem], *, store_delays: bool) -> None:
+def stage(
+    key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem], *, store_delays: bool, brokers: Sequence[str]
+) -> None:
     """Encode each outgoing message as an outbox row, with the `order_by` key of the received message that caused it."""
     keys = {item.token: key_of(item.arrival) for item in items}
     group_repeated_ids(call.outgoing)
     for message in call.outgoing:
-        message.row = to_record(message.destination, message.content, keys[message.token], store_delays=store_delays)
+        message.row = to_record(
+            message.destination, message.content, keys[message.token], store_delays=store_delays, brokers=brokers
+        )

@@ -91,7 +91,7 @@ function outboxSection({ items = [], error } = {}) {
 			.map((name) => `${number(backlog[name])} ${name}`);
 		const note = `from ${backlog.trigger_name || "application code"}${backlog.waiting ? `, oldest ${duration(backlog.age)}` : ""}`;
 		const lines = counts.map((count) => h("div", null, count));
-		return metric(`${backlog.trigger} ${backlog.destination}`, backlog.name, note, lines);
+		return metric(`${backlog.trigger} ${backlog.destination} ${backlog.brokers}`, backlog.name, note, lines);
 	});
 	return (rows.length > 0 || Boolean(error)) && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows, error));
 }

@@ -35,7 +35,7 @@ def send_to_a_subscriptions_queue_is_refused_and_can_be_requeued(stage, **settin
             subscriber = session.create_durable_consumer(topic, "rates")
         try:
             stage.send("4.50")
-            with stage.worker(forward, **settings):
+            with stage.worker(forward, in_doubt="dead_letter", **settings):
                 (dead,) = stage.receive(stage.failed, 1)
             expect("dead letter", dead.text, "4.50")
             stage.send("4.60", to=stage.failed)

@@ -138,7 +138,7 @@ def test_refused_send_fails_only_its_message(shop, monkeypatch):
         real(sender, destination, contents, deadline)
 
     monkeypatch.setattr(SenderCache, "send", send)
-    shop.process()
+    shop.process(outbox=False)
     assert (shop.calls, shop.booked, shop.sent(ERRORS)) == (["abcd", "acd"], OTHERS, ["b"])
     assert set(shop.sent(INVOICES)) == set(OTHERS)
 
@@ -176,7 +176,7 @@ def test_middleware_that_suppresses_an_error_drops_only_the_failed_message(shop)
 
 def test_messages_without_an_entry_commit_with_the_others(shop):
     shop.backend.deliver(QUEUE, ["a"], persistent=False)
-    shop.process(fail_b, messages=[order(name) for name in "bcd"], non_persistent="bypass")
+    shop.process(fail_b, messages=[order(name) for name in "bcd"], non_persistent="bypass", outbox=False)
     assert (shop.booked, shop.sent(ERRORS), shop.history.statistics()) == (OTHERS, ["b"], {"completed": 3})
 
 

@@ -156,11 +156,11 @@ def invoice(delivery):
 def test_next_worker_sends_the_messages_that_a_commit_callback_left_unsent_at_stop(shop, committing, events):
     shop.fault = FULL
     shop.order("a", "b")
-    with committing(invoice, concurrency=2) as worker:
+    with committing(invoice, concurrency=2, outbox=False) as worker:
         wait_until(lambda: shop.completed() == 2)
         worker.stop(0.05)
     shop.fault = None
-    with committing(invoice):
+    with committing(invoice, outbox=False):
         wait_until(lambda: len(shop.bodies("bad")) == 2)
     assert sorted(shop.ran) == sorted(shop.bodies("bad")) == ["a", "b"]
     assert [event.name for event in events].count("send_after_commit") == 1
@@ -170,7 +170,7 @@ def test_next_worker_sends_the_messages_that_a_commit_callback_left_unsent_at_st
 def test_unconfirmed_send_from_commit_callback_is_parked(shop, committing, fault):
     shop.fault = fault
     shop.order("a")
-    with committing(invoice, in_doubt="acknowledge"):
+    with committing(invoice, in_doubt="acknowledge", outbox=False):
         wait_until(shop.history.in_doubt)
     (parked,) = shop.history.in_doubt()
     assert (parked.reason, [content.body() for _, content in outgoing_of(parked)]) == ("send_in_doubt", ["a"])

@@ -49,9 +49,9 @@ def deliver(backend, *orders, delivery_count=1):
     backend.deliver("orders", [Message(order, properties={"uuid": order}) for order in orders], delivery_count)
 
 
-def worker_of(backend, database, handler):
+def worker_of(backend, database, handler, **settings):
     worker = Worker(backend.url, history=database)
-    worker.trigger("orders", error_destination="errors")(handler)
+    worker.trigger("orders", error_destination="errors", **settings)(handler)
     return worker
 
 
@@ -74,7 +74,7 @@ def test_async_handler_sends_before_its_commit_and_leaves_nothing_if_it_fails(ba
 
     backend.hold_confirmations()
     deliver(backend, "tea", "bad", "tea", "rum")
-    with worker_of(backend, database, book):
+    with worker_of(backend, database, book, outbox=False):
         wait_until(lambda: backend.sent)
         rows_before_confirmation = database.rows.copy()
         backend.release_confirmations()

@@ -266,7 +266,7 @@ def test_history_transaction_commits_only_after_send_confirmation(shop, tmp_path
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
         worker = Worker(shop.backend.url, history=history)
 
-        @worker.trigger(Q, lease=600)
+        @worker.trigger(Q, lease=600, outbox=False)
         def book(delivery: Delivery, transaction: HistoryTransaction):
             shop.ran.append(delivery.attempt)
             delivery.send("bad", "invoice")
