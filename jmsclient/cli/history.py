@@ -1,4 +1,4 @@
-"""`jmsclient history show|stats|purge|forget|trust|check`: inspects and maintains a history, and checks journals.
+"""`jmsclient history show|stats|purge|forget|accept-rename|trust|check`: inspects and maintains a history, and checks journals.
 
 `check` needs only the journals. The other commands need only the history, and never create its file. No command needs a broker or a
 running worker.
@@ -142,6 +142,24 @@ def forget_entry(url: str | None, namespace: str, source: str | None, by: str | 
             )
             raise IllegalStateError("; ".join([reason, *scope.hints(trigger)])) from error
     echo(f"{trigger} {id}: forgotten by {user}; it was acknowledged, so send it again to process it")
+
+
+@history.command("accept-rename")
+@click.option("--trigger", metavar="NAME", required=True, help="The trigger's old name; by default its destination.")
+@history_options
+@ignored_yes_option
+def accept_trigger_rename(url: str | None, namespace: str, trigger: str) -> None:
+    """Let a renamed trigger start although its old name has entries.
+
+    The new name does not know those entries, so a resend of an earlier message runs again. This is refused while the old name has
+    parked or unsent messages.
+    """
+    from jmsclient.worker.trigger_renames import accept_rename
+
+    with _open_history(url, namespace) as store:
+        trigger = HistoryScope(store).resolve(trigger)
+        accept_rename(store, trigger)
+    echo(f"a trigger with another name may now replace {display_name(trigger)}; resends of its messages will run again")
 
 
 @history.command("trust")

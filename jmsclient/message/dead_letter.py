@@ -18,6 +18,7 @@ TRIGGER: Final = f"{PREFIX}trigger"
 SUBSCRIPTION: Final = f"{PREFIX}subscription"
 STREAM_SUBSCRIPTION: Final = f"{PREFIX}stream_subscription"
 KEY: Final = f"{PREFIX}key"
+FIRST_QUEUE: Final = f"{PREFIX}first_queue"
 REASON: Final = f"{PREFIX}reason"
 ERROR_TYPE: Final = f"{PREFIX}error_type"
 ERROR_TEXT: Final = f"{PREFIX}error_text"
@@ -46,6 +47,8 @@ class DeadLetterRecord:
     """Whether the origin is a stream, whose address looks like a queue's."""
     key: str | None = None
     """The business key from `id_from`, in the form in which the history stores it."""
+    first_queue: str | None = None
+    """The name of the queue in which a trigger on a wildcard or a list first got the message. It is part of the history's id."""
     reason: str | None = None
     error_type: str | None = None
     error_text: str | None = None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
@@ -14,6 +13,7 @@ from cachetools import LRUCache
 
 from jmsclient.destination import Destination, Topic, display_name, parse_destination
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
+from jmsclient.message.wildcards import matches_on_classic
 from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
@@ -101,10 +101,7 @@ def matching_queue(source: str, address: str) -> str | None:
     if not source.startswith("queue:///") or not address.startswith("queue:///") or is_pattern(address, None):
         return None
     patterns, name = (unquote(text.removeprefix("queue:///")) for text in (source, address))
-    for pattern in patterns.partition("?")[0].split(","):
-        if fnmatchcase(name, pattern.replace(">", "*")) and (">" in pattern or pattern.count(".") == name.count(".")):
-            return address
-    return None
+    return address if matches_on_classic(patterns, name) else None
 
 
 def java_name(destination: Any) -> str:

@@ -37,7 +37,6 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         f"middleware ({', '.join(own_middleware)}), which can hide or replace errors": own_middleware,
         "messages without a uuid or message id, which the history cannot check": trigger.history is not None
         and trigger.id_from is None,
-        "a restart after history_ttl, which reruns a killed message": trigger.durable,
         "the order of messages without a key": trigger.order_key is not None and not trigger.serial,
         'the order under on_error="redeliver", which depends on the broker': trigger.on_error == "redeliver"
         and (trigger.serial or trigger.order_key is not None),
@@ -56,6 +55,6 @@ def uncovered_settings(subject: Subject) -> Iterator[str]:
         "adopt, which can delete the subscription's messages if its settings differ": trigger.adopt is not None,
         "an error_destination that is a topic": isinstance(trigger.error_destination, Topic),
         '"redeliver" on a topic without a subscription, which some brokers cannot do': subject.is_live_feed and has_redeliveries,
-        "the order within a batch after a kill or a partial failure": trigger.batch > 1 and trigger.serial,
+        "the order within a batch after a partial failure": trigger.batch > 1 and trigger.serial,
     }
     return (gap for gap, applies in gaps.items() if applies)

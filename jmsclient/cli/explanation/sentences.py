@@ -86,6 +86,8 @@ class Sentence(Enum):
 
     RESOLVER_NEW = "NEW runs the message, although a request of the earlier run may still arrive.", Consequence.RUNS_AGAIN
     RESOLVER_DUPLICATE = "DUPLICATE skips it.", Consequence.SKIPPED
+    RESOLVER_MAY_LOSE_SENDS = "After DUPLICATE for a crashed run, {message} {fate}, unless completed calls have never sent."
+    RESOLVER_DOUBTS = "If it raises InDoubtError, {message} {fate}."
     RESOLVER_UNSURE = "Otherwise {message} {fate}."
     RESOLVER_PAUSES = "A TransientError pauses the trigger until {resumption}.", Consequence.PAUSES
 

@@ -14,6 +14,7 @@ from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
+from jmsclient.trigger.policies.resolver import doubts_duplicates
 from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
 
 DEFAULT_MAX_DELIVERIES = next(field.default for field in fields(Declaration) if field.name == "max_deliveries")
@@ -57,11 +58,16 @@ def _only_count_decides(subject: Subject) -> bool:
 
 
 def _resolver_asked(subject: Subject) -> Iterator[Statement]:
-    statements = (statement for situation in _ASKING_SITUATIONS for statement in situation(subject))
-    if not any(Consequence.RESOLVED in statement.fate.outcomes for statement in statements):
+    asking = [each for each in _ASKING_SITUATIONS if any(Consequence.RESOLVED in said.fate.outcomes for said in each(subject))]
+    if not asking:
         return
     yield say(Sentence.RESOLVER_NEW, Risk(Mark.TWICE, "resolver"))
-    yield say(Sentence.RESOLVER_DUPLICATE)
+    if doubts_duplicates(subject.trigger) and asking != [_history_down]:
+        yield Statement(Sentence.RESOLVER_MAY_LOSE_SENDS, fates.set_aside(subject))
+    else:
+        yield say(Sentence.RESOLVER_DUPLICATE)
+    if fates.set_aside(subject) != fates.in_doubt(subject):
+        yield Statement(Sentence.RESOLVER_DOUBTS, fates.set_aside(subject))
     yield Statement(Sentence.RESOLVER_UNSURE, fates.in_doubt(subject))
     if subject.suspends:
         yield say(Sentence.RESOLVER_PAUSES, _PAUSE)
@@ -212,7 +218,7 @@ def _outgoing_messages(subject: Subject) -> Iterator[Statement]:
     else:
         yield say(Sentence.SENT_FROM_MEMORY, Risk(Mark.LOST, "history"), Risk(Mark.TWICE, "history"))
     losses = [risk for risk in killed.risks if risk.mark is Mark.LOST]
-    if Consequence.RESOLVED in killed.outcomes:
+    if Consequence.RESOLVED in killed.outcomes and not doubts_duplicates(trigger):
         losses.append(Risk(Mark.LOST, "resolver"))
     if losses:
         yield say(Sentence.NEVER_SENT, *losses)

@@ -9,13 +9,14 @@ from jmsclient.history.contract import DocumentHistory, ParkedMessage
 from jmsclient.message import Message
 from jmsclient.operations.browse import properties_of
 from jmsclient.operations.console.text import Json
-from jmsclient.trigger.decision import FAILURE_OUTCOMES
+from jmsclient.trigger.decision import CORRECTED, FAILURE_OUTCOMES
 
 _SOURCES = ("key", "uuid", "JMSMessageID")
 """The sources of an id, in the order in which a trigger prefers them. The second message does not record its source."""
 _SENTENCES = {
     "completed": "The first message with this id was completed.",
     "dead_lettered": "The first message with this id was dead-lettered.",
+    "corrected": "A correction has replaced the first message with this id, which may be this one.",
     "discarded": "The first message with this id was given up, and has no dead letter.",
     "parked": "The first message with this id is parked.",
     "running": "The first message with this id is still running, or waits for another attempt.",
@@ -51,4 +52,6 @@ def _outcome_of(entry: Entry | None) -> str:
         return _UNFINISHED.get(entry.state, "unknown")
     if entry.outcome in (DEAD_LETTERED, LEGACY_FAILED):
         return "dead_lettered"
+    if entry.outcome == CORRECTED:
+        return "corrected"
     return "discarded" if entry.outcome in FAILURE_OUTCOMES else "completed"

@@ -17,6 +17,8 @@ from jmsclient.trigger.decision import (
     InDoubt,
     InDoubtReason,
 )
+from jmsclient.trigger.declaration.binding import can_send
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.doubt_notes import DoubtNote, storable_text
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -25,6 +27,11 @@ NOT_AWAITED_TEXT = (
     "the resolver returned a coroutine that never ran; bind an async resolver's arguments with "
     "functools.partial instead of a lambda, or declare its wrapper `async def` and await the result there"
 )
+
+
+def doubts_duplicates(declaration: Declaration) -> bool:
+    """Return whether a resolver's Duplicate after a crash could lose outgoing messages, which the trigger does not accept."""
+    return can_send(declaration.function) and declaration.on_duplicate is None and declaration.policy != "acknowledge"
 
 
 def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:

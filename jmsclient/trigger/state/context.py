@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from jmsclient.clock import Clock
 from jmsclient.destination import ReadAheadClosePolicy
+from jmsclient.history.trigger_records import TriggerRecord
 from jmsclient.prefetch.intake import Intake, is_non_persistent
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
@@ -53,6 +54,8 @@ class TriggerContext:
     demand: Demand
     log: MessageLog
     stop_flags: StopFlags
+    record: TriggerRecord | None = None
+    """What the history has recorded about the trigger. A worker provides it for each trigger with a history."""
 
     @property
     def discards_at_stop(self) -> bool:
@@ -73,6 +76,7 @@ class TriggerContext:
         stuck_calls: StuckCalls,
         shared_calls: SharedHistoryCalls | None = None,
         log_throttle: LogThrottle | None = None,
+        record: TriggerRecord | None = None,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         return cls(
@@ -87,4 +91,5 @@ class TriggerContext:
             demand=Demand(declaration.name, clock, intake),
             log=MessageLog(declaration, clock, log_throttle),
             stop_flags=StopFlags(),
+            record=record,
         )

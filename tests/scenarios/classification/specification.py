@@ -160,6 +160,11 @@ def ask_resolver(cell: Cell, reason: str) -> Outcome:
             return in_doubt(cell, reason)
         case "new":
             outcome = NEW
+        case "duplicate" if may_lose_sends(cell, reason):
+            storing_policy = "park" if cell.is_durable else "dead_letter"
+            outcome = in_doubt(
+                cell._replace(in_doubt=storing_policy) if cell.in_doubt in ("run", "redeliver") else cell, "maybe_unsent"
+            )
         case "duplicate":
             outcome = duplicate(cell)
         case "in_doubt":
@@ -167,6 +172,12 @@ def ask_resolver(cell: Cell, reason: str) -> Outcome:
         case "raises":
             outcome = in_doubt(cell, "resolver_failed")
     return outcome._replace(asked=True)
+
+
+def may_lose_sends(cell: Cell, reason: str) -> bool:
+    """Return whether a Duplicate could lose outgoing messages. The handler takes a `Delivery`, and has completed no call."""
+    may_have_crashed = reason in ("abandoned", "history_lost") or cell.delivery_count == 2
+    return may_have_crashed and not cell.on_duplicate and cell.in_doubt != "acknowledge"
 
 
 def duplicate(cell: Cell) -> Outcome:
@@ -251,7 +262,7 @@ def is_recorded(cell: Cell, outcome: Outcome) -> bool:
     if is_entry_occupied:
         return False
     if outcome.asked and cell.resolver == "duplicate":
-        return cell.entry != "none" and not cell.continues_in_outage
+        return not (outcome.doubted or cell.continues_in_outage or cell.skips_history) and cell.history != "none"
     return bool(outcome.runs)  # a run during an outage is recorded when the history is back
 
 

@@ -438,9 +438,11 @@ def lose_claim_unnoticed(rig: Rig, statement: Statement) -> Seen:
 # -- the resolver -------------------------------------------------------------------------------------------------------
 
 
-def resolve(rig: Rig, statement: Statement, answer: object) -> Seen:
+def resolve(rig: Rig, statement: Statement, answer: object, *, after_crash: bool = False) -> Seen:
     """Provoke the first situation in which the worker asks the resolver, which gives this answer."""
     for provoke in (kill, fail_once, outage_with_new_message, lose_claim):
+        if after_crash and provoke is outage_with_new_message:
+            continue
         with rig.fresh_copy() as trial:
             trial.answer = answer
             trial.looks_past_resolver = True
@@ -638,6 +640,8 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.KILLED_IN_GROUP: (kill_group,),
     Sentence.RESOLVER_NEW: (partial(resolve, answer=Status.NEW),),
     Sentence.RESOLVER_DUPLICATE: (partial(resolve, answer=Status.DUPLICATE),),
+    Sentence.RESOLVER_MAY_LOSE_SENDS: (partial(resolve, answer=Status.DUPLICATE, after_crash=True),),
+    Sentence.RESOLVER_DOUBTS: (partial(resolve, answer=InDoubtError("the lookup got no answer")),),
     Sentence.RESOLVER_UNSURE: (partial(resolve, answer=Status.IN_DOUBT),),
     Sentence.RESOLVER_PAUSES: (partial(resolve, answer=TransientError("the lookup is down")),),
     Sentence.RETRIED: (count_retries,),

@@ -95,6 +95,7 @@ def test_redelivery_after_data_loss_runs_only_if_its_work_was_lost_too(backend, 
     def outside(order: str):
         database.rows.append(order)
 
+    database.complete("queue:///orders", "earlier", token="a")  # a new history would doubt the redelivery in both cases
     deliver(backend, "tea", delivery_count=2)
     with worker_of(backend, database, inside if shares_transaction else outside):
         wait_until(lambda: backend.settlements)

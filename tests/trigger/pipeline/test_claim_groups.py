@@ -217,6 +217,7 @@ def test_each_message_is_claimed_with_its_own_delivery_count(
         pass
 
     counts = {"before": 1, "redelivered": 2, "after": 1}
+    history.complete(Q, "earlier", token="a")  # a new history would doubt the redelivery
     with worker:
         backend.deliver(Q, messages("first"))
         assert history.blocked.wait(60)

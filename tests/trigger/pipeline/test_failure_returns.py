@@ -34,6 +34,7 @@ def backend(request):
 @pytest.fixture
 def durable(tmp_path):
     with open_history(f"sqlite:{tmp_path}/history.db") as history:
+        history.complete("shop", "earlier", token="a")  # a new history would doubt the redeliveries
         yield history
 
 
@@ -99,6 +100,17 @@ def suspended(backend, with_manual_clock, durable):
 
 def send(backend, orders=ORDERS, count=1):
     backend.deliver(Q, [Message(order, properties={"key": "a", "uuid": f"u{order}"}) for order in orders], count)
+
+
+@pytest.mark.rule("TR-30")
+def test_first_process_runs_the_backlog_that_it_has_returned(backend, suspended, tmp_path):
+    send(backend)
+    with open_history(f"sqlite:{tmp_path}/new.db") as history:
+        shop = suspended(history, concurrency=2)
+        wait_until(lambda: returns(backend) == len(ORDERS))
+        shop.recover(len(ORDERS))
+        shop.worker.stop()
+        assert history.in_doubt() == []
 
 
 def returns(backend):

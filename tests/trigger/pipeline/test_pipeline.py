@@ -178,7 +178,7 @@ def test_resolver_decides_the_status_of_an_abandoned_message(backend: ScriptedBa
 
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q, resolver=resolver)
+    @worker.trigger(Q, resolver=resolver, on_duplicate=lambda: None)
     def book(delivery: Delivery) -> None:
         ran.append(delivery.attempt)
 

@@ -349,7 +349,7 @@ def test_message_resolved_by_two_workers_runs_at_most_once(
 
     for number, worker in enumerate(workers):
 
-        @worker.trigger(f"queue:///copies{number}", name="book", resolver=resolver)
+        @worker.trigger(f"queue:///copies{number}", name="book", resolver=resolver, on_duplicate=lambda: None)
         def book(delivery: Delivery) -> None:
             attempts.append(delivery.attempt)
             assert proceed.wait(60)

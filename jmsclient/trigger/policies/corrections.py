@@ -1,0 +1,32 @@
+"""Lets a correction take over the key of its dead-lettered first version, so that a later retry does not run both.
+
+Rules: TR-47.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from jmsclient.history.commands import DEAD_LETTERED, Claim, Complete
+from jmsclient.trigger.decision import CORRECTED
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.state.effects import ReadEntries, Step, WriteEntries
+from jmsclient.trigger.state.work_item import WorkItem
+
+_NO_BODY = sha256(CORRECTED.encode()).digest()
+"""A hash that no body has. Each later message with the key is then decided under its own `id_reused` key, as the correction was."""
+
+
+def take_over_key(declaration: Declaration, item: WorkItem) -> Step:
+    """Mark the key that a message has reused as corrected, because that message is about to run."""
+    assert item.reused_key is not None
+    id_, source = item.reused_key
+    if source == "JMSMessageID":  # a sender that reuses a message id sends another message, and no correction
+        return
+    [entry] = yield ReadEntries([item.reused_key])
+    if entry is not None and entry.outcome != DEAD_LETTERED:  # an expired entry may have left a dead letter too
+        return
+    trigger, token, ttl = declaration.name, item.token, declaration.history_ttl
+    failed_run = None if entry is None else entry.token
+    claim = Claim(trigger=trigger, id=id_, source=source, token=token, history_ttl=ttl, body_hash=_NO_BODY, failed_run=failed_run)
+    yield WriteEntries([claim, Complete(trigger=trigger, id=id_, source=source, token=token, history_ttl=ttl, outcome=CORRECTED)])

@@ -1,0 +1,180 @@
+"""A missing entry proves nothing about a redelivery that the history cannot have seen, and only about such a redelivery."""
+
+import time
+from uuid import uuid4
+
+import pytest
+
+from jmsclient import AcknowledgeMode, HistoryUnavailableError, Status, Worker, connect
+from jmsclient.history import open_history
+from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
+from jmsclient.testing import ManualClock
+from jmsclient.worker.trigger_records import LocalNoticeBoard
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-30")
+TRIGGER = "queue:///orders"
+SHORT = {"history_ttl": 0.5, "lease": 0.1}
+
+
+class Shop:
+    def __init__(self, connection, url, history):
+        self.connection, self.url, self.history, self.runs = connection, url, history, []
+
+    def worker(self, **settings):
+        worker = Worker(self.url, history=self.history)
+        worker.trigger("orders", **settings)(self.book)
+        return worker
+
+    def book(self, order: str) -> None:
+        self.runs.append(order)
+
+    def redeliver(self, *orders):
+        """Leave these orders on the queue as a consumer does that ends without acknowledging them."""
+        with self.connection.create_session(AcknowledgeMode.CLIENT) as session:
+            consumer = session.create_consumer("orders")
+            for order in orders:
+                self.connection.send("orders", order)
+                assert consumer.receive(TIMEOUT).text == order
+
+    def drain(self, **settings):
+        """Run a worker until the queue is empty, and return the number of messages that were In Doubt."""
+        with self.worker(**settings) as worker:
+            wait_until(lambda: not self.connection.administration.messages("orders"))
+            return worker.triggers["orders"].counters["in_doubt"]
+
+    def kill_replica(self):
+        """Leave the record of a process that never stopped."""
+        record = TriggerRecord(self.history.notices, TRIGGER, wall=time.time, **SHORT)
+        facts = read_facts(self.history.notices)[TRIGGER]
+        record.open(facts, facts.sources or "", is_new=False)
+
+    def recorded_runs(self):
+        return read_facts(self.history.notices)[TRIGGER].runs
+
+    def wait_for_downtime(self):
+        wait_until(lambda: all(run.age > SHORT["history_ttl"] for run in self.recorded_runs()))
+
+
+@pytest.fixture
+def shop(tmp_path):
+    url = f"embedded:{uuid4().hex}"
+    with connect(url) as connection, open_history(f"sqlite:{tmp_path}/history.db", namespace="default") as history:
+        yield Shop(connection, url, history)
+
+
+def test_first_process_parks_an_older_redelivery_and_runs_the_backlog(shop):
+    shop.redeliver("crashed")
+    shop.connection.send("orders", "waiting")
+    assert (shop.drain(), shop.runs) == (1, ["waiting"])
+    assert [parked.reason for parked in shop.history.in_doubt()] == ["history_lost"]
+
+
+def test_history_in_memory_dead_letters_an_older_redelivery(shop):
+    shop.history = "memory:"
+    shop.redeliver("crashed")
+    assert (shop.drain(), shop.runs, len(shop.connection.administration.messages("DLQ"))) == (1, [], 1)
+
+
+def test_trigger_that_runs_every_doubt_reports_it(shop):
+    shop.redeliver("crashed")
+    assert (shop.drain(in_doubt="run"), shop.runs) == (1, ["crashed"])
+
+
+def test_resolver_decides_in_order(shop):
+    shop.redeliver("1", "done", "2")
+    shop.connection.send("orders", "3")
+    shop.drain(resolver=lambda request: Status.DUPLICATE if request.message.text == "done" else Status.NEW)
+    assert shop.runs == ["1", "2", "3"]
+
+
+def test_first_process_runs_a_redelivery_that_was_sent_after_its_start(shop):
+    with shop.worker(enabled=False) as worker:
+        started = time.time()
+        wait_until(lambda: time.time() > started + 0.002)  # a timestamp has only milliseconds
+        shop.redeliver("buffered")
+        worker.triggers["orders"].resume()
+        wait_until(lambda: shop.runs == ["buffered"])
+
+
+def test_later_process_runs_a_redelivery_without_an_entry(shop):
+    shop.drain()
+    shop.redeliver("buffered")
+    assert (shop.drain(), shop.runs) == (0, ["buffered"])
+
+
+def test_entries_of_an_earlier_release_stand_for_a_record(shop):
+    shop.history.complete(TRIGGER, "earlier", token="a")
+    shop.redeliver("buffered")
+    assert (shop.drain(), shop.runs) == (0, ["buffered"])
+
+
+def test_entries_of_another_trigger_prove_nothing(shop):
+    shop.history.complete("other", "earlier", token="a")
+    shop.redeliver("crashed")
+    assert (shop.drain(), shop.runs) == (1, [])
+
+
+def test_ordinary_kill_leaves_a_buffered_message_new(shop):
+    shop.drain()
+    shop.kill_replica()
+    shop.redeliver("buffered")
+    assert (shop.drain(), shop.runs) == (0, ["buffered"])
+
+
+def test_clean_stop_leaves_no_run_in_the_record(shop):
+    shop.drain()
+    wait_until(lambda: not shop.recorded_runs())
+
+
+@pytest.mark.slow
+def test_kill_before_a_long_downtime_is_doubted_until_a_process_has_caught_up(shop):
+    shop.drain(**SHORT)
+    shop.kill_replica()
+    shop.redeliver("crashed")
+    shop.wait_for_downtime()
+    with shop.worker(enabled=False, **SHORT):  # a replica that takes no messages changes nothing
+        assert (shop.drain(**SHORT), shop.runs) == (1, [])
+    shop.redeliver("buffered")
+    assert (shop.drain(**SHORT), shop.runs) == (0, ["buffered"])
+
+
+@pytest.mark.slow
+def test_replica_that_outlives_a_kill_prevents_the_doubt(shop):
+    with shop.worker(**SHORT):
+        shop.kill_replica()
+        wait_until(lambda: len(shop.recorded_runs()) == 1)
+    shop.redeliver("buffered")
+    assert (shop.drain(**SHORT), shop.runs) == (0, ["buffered"])
+
+
+def test_record_is_read_once_the_history_is_available(shop, monkeypatch):
+    def refuse(subject):
+        raise HistoryUnavailableError("down")
+
+    shop.drain()
+    shop.redeliver("buffered")
+    with monkeypatch.context() as outage:
+        outage.setattr(shop.history.notices, "read", refuse)
+        worker = shop.worker(enabled=False)
+        worker.start()
+    try:
+        worker.triggers["orders"].resume()
+        wait_until(lambda: shop.runs == ["buffered"])
+    finally:
+        worker.stop()
+
+
+def test_message_without_a_timestamp_is_doubted_for_one_history_ttl():
+    clock = ManualClock()
+    record = TriggerRecord(LocalNoticeBoard(), TRIGGER, history_ttl=100, lease=1, wall=clock.wall)
+    record.open(TriggerFacts(), "", is_new=True)
+    assert record.may_have_missed(None)
+    clock.advance(101)
+    assert not record.may_have_missed(None)
+
+
+def test_damaged_notice_is_ignored(shop):
+    shop.history.notices.post("triggers.1", "damaged", "[", 60)
+    shop.connection.send("orders", "17")
+    assert (shop.drain(), shop.runs) == (0, ["17"])
