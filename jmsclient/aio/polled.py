@@ -14,6 +14,7 @@ from jmsclient.aio.message import Message
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.jms.receiving.consumer_feed import ConsumerFeed
 from jmsclient.jms.receiving.consumer_reader import ConsumerReader
+from jmsclient.jms.receiving.loop_exit import LoopStart
 from jmsclient.transport.contract import ACCEPT, RETRY, Arrival
 
 
@@ -24,7 +25,9 @@ class LoopSlot:
     looping = False
     """Whether the task is inside its `async for` loop."""
     interrupted = False
-    """Whether a cancellation interrupted the body of the `async for` loop."""
+    """Whether an exception or a cancellation interrupted the body of the `async for` loop."""
+    start: LoopStart | None = None
+    """The start of the task's latest loop. The iterator of an earlier loop may be dropped late."""
     handled: BaseException | None = None
     """The exception that the task was handling at the loop's latest step."""
 

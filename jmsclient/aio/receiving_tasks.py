@@ -87,7 +87,7 @@ class ReceivingTasks:
                 await self._session.confirm_acknowledgements()
 
     def loop_interrupted(self, slot: LoopSlot) -> None:
-        """Have the slot's message redelivered, because a cancellation ended its `async for` loop. The task may still be running."""
+        """Have the slot's message redelivered, because its `async for` loop was interrupted. The task may still be running."""
         if slot.interrupted:
             self._reader.settle_slot(slot)
             self.schedule_release()

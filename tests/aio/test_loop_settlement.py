@@ -14,7 +14,7 @@ pytestmark = pytest.mark.rule("IF-42")
 
 @pytest.mark.parametrize("closed", ["consumer", "session"])
 @pytest.mark.parametrize(
-    ("ending", "expected"), [("raise", ["a", "b"]), ("exit", ["b"]), ("break", ["b"]), ("acknowledge and raise", ["b"])]
+    ("ending", "expected"), [("raise", ["a", "b"]), ("exit", ["a", "b"]), ("break", ["b"]), ("acknowledge and raise", ["b"])]
 )
 async def test_close_in_finally_settles_by_outcome_of_loop(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, closed: str, ending: str, expected: list[str]

@@ -76,7 +76,7 @@ BESIDE_THE_LOOP = pytest.mark.parametrize(
 @pytest.mark.parametrize("closed", ["consumer", "session", "connection"])
 @pytest.mark.parametrize(
     ("error", "expected"),
-    [(KeyError(), RETURNED), (KeyboardInterrupt(), RETURNED), (SystemExit(1), RETURNED), (SystemExit(0), ACKNOWLEDGED)],
+    [(KeyError(), RETURNED), (KeyboardInterrupt(), RETURNED), (SystemExit(1), RETURNED), (SystemExit(0), RETURNED)],
 )
 def test_close_in_finally_returns_message_after_failure(shop: Shop, closed: str, error: BaseException, expected: list[str]) -> None:
     with suppress(type(error)):
@@ -209,7 +209,7 @@ for message in consumer:
         ("", "1 / 0", "RETRY"),
         ("atexit.register(connection.close)", "1 / 0", "RETRY"),
         ("sys.excepthook = lambda *_: connection.close()", "1 / 0", "RETRY"),
-        ("", "sys.exit(0)", "ACCEPT"),
+        ("", "sys.exit(0)", "RETRY"),
     ],
 )
 def test_exit_hook_returns_message_after_uncaught_exception(setup: str, body: str, expected: str) -> None:
