@@ -287,6 +287,16 @@ def test_topics_trigger_starts_if_it_has_chosen_or_has_no_durable_history(jms, h
     assert handled == ["17"]
 
 
+@pytest.mark.parametrize("is_join", [False, True])
+def test_durable_history_needs_a_choice_between_a_subscription_and_a_live_feed(jms, tmp_path, is_join):
+    worker = Worker(history=f"sqlite:{tmp_path}/history.db")
+    declare = worker.join(["payments", ORDERS], "and", activation="order") if is_join else worker.trigger(ORDERS)
+    declare(lambda: None)
+    for start in (check_start, jms.run):
+        with pytest.raises(ConfigurationError, match=rf"published to {ORDERS} .* subscription='NAME' .* subscription=None"):
+            start(worker)
+
+
 def test_settings_file_can_choose_a_live_feed(tmp_path, monkeypatch):
     (file := tmp_path / "jmsclient.toml").write_text('[triggers."*"]\nsubscription = false\n')
     monkeypatch.setenv("JMSCLIENT_CONFIG", str(file))
