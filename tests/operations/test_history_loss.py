@@ -31,7 +31,7 @@ def test_loss_is_reported_until_it_ends(monkeypatch, enabled, ending):
         gauge = re.search(r"(?m)^jmsclient_history_lost\S* (\S+)$", render_metrics(worker, connected=True, depths={}).decode())
         return float(gauge[1]), [row["text"] for row in web.get("/api/now").json()["problems"] if row["key"] == "history_lost"]
 
-    with TestBroker() as broker, RedisHistory(fakeredis.FakeRedis(server=server)) as history:
+    with TestBroker() as broker, RedisHistory(fakeredis.FakeRedis(server=server), may_forget=True) as history:
         worker = Worker(broker.url, history=history)
         worker.trigger("orders", enabled=enabled)(lambda: None)
         with worker, TestClient(console(worker, tokens={"test": TOKEN}), headers={"Authorization": f"Bearer {TOKEN}"}) as web:
@@ -46,3 +46,24 @@ def test_loss_is_reported_until_it_ends(monkeypatch, enabled, ending):
                 yesterday = int((time.time() - 86400) * 1e6)
                 client.hset("jmsclient:mark", mapping={"l": yesterday, "a": yesterday})
             wait_until(lambda: reported() == (0, []))
+
+
+@pytest.mark.rule("TR-53")
+@needs_lua
+def test_console_offers_to_resume_a_held_trigger(monkeypatch):
+    monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)
+    client = fakeredis.FakeRedis()
+
+    def problems():
+        return [row for row in web.get("/api/now").json()["problems"] if row["key"].startswith("state:")]
+
+    with TestBroker() as broker, RedisHistory(client) as history:
+        worker = Worker(broker.url, history=history)
+        worker.trigger("orders")(lambda: None)
+        with worker, TestClient(console(worker, tokens={"test": TOKEN}), headers={"Authorization": f"Bearer {TOKEN}"}) as web:
+            client.flushall()
+            wait_until(problems)
+            [problem] = problems()
+    assert problem["text"].startswith("The history was emptied, so")
+    assert problem["act"]["act"] == "resume_trigger"

@@ -28,6 +28,7 @@ class KnownMark:
     stamp_field: str = field(default_factory=lambda: f"w{secrets.randbelow(STAMP_FIELDS)}")
     stamp: int = 0
     lost_at: bytes | None = None
+    generation: bytes | None = None
     checked_at: float = -math.inf
     alarm_since: float = -math.inf
     loss_times: set[bytes] = field(default_factory=set)
@@ -55,11 +56,12 @@ class LossMarks:
 
         Only the first script call after a loss reports a change. Other processes detect the loss by its new time.
         """
-        now, change, lost_at, is_alarm, stamp = header
+        now, change, lost_at, is_alarm, stamp, generation = header
         mark = self[key]
         if lost_at not in mark.loss_times:
             self._report(mark, change, lost_at)
         mark.lost_at, mark.stamp, mark.checked_at = lost_at, max(mark.stamp, stamp), time.monotonic()
+        mark.generation = generation
         mark.alarm_since = mark.checked_at - (int(now) - int(lost_at)) / 1e6 if is_alarm else -math.inf
 
     def _report(self, mark: KnownMark, change: int, lost_at: bytes) -> None:

@@ -5,6 +5,9 @@
 --   l   the time of the last data loss, or 0 after `history trust`; claims are cautious for their history_ttl after it
 --   a   equal to l if the history is known to have existed before that time; otherwise it may just be new
 --   t   the time of the last `history trust`
+--   o   the mark's origin: the time at which it got this field, which therefore changes only if the server is emptied
+--   e   the time at which a running trigger found that the origin had changed
+--   hT  'held' or 'resumed', for the trigger T after that time (hold.lua)
 --   p   a placeholder that is rewritten before the wait for a parked message's replica
 --   wN  a write stamp: the time of the latest write by the processes that chose the number N
 -- Replication keeps the order of writes. So a server that has a process's latest stamp has all its entries, unless they expired,
@@ -45,7 +48,7 @@ end
 local function is_own_run_id(id) return id == string.match(info('server'), 'run_id:(%x+)') end
 
 -- A server may have lost entries if it has no mark, the mark of another run, or an older stamp than the caller has received.
-local mark = call('HMGET', KEYS[2], 'r', 'l', 'k', 'n', 't', 'a', STAMP_FIELD)
+local mark = call('HMGET', KEYS[2], 'r', 'l', 'k', 'n', 't', 'a', STAMP_FIELD, 'o', 'e')
 local loss, stamp = mark[2], tonumber(mark[7] or 0)
 local lost_at = tonumber(loss or '')
 local is_other_run = lost_at and mark[1] ~= RUN_ID and RUN_ID ~= '' and mark[1] ~= '' and not is_own_run_id(mark[1])
@@ -73,7 +76,13 @@ if stamp < KNOWN_STAMP then  -- restore the stamp, because the `history trust` o
   stamp = KNOWN_STAMP
   redis.pcall('HSET', KEYS[2], STAMP_FIELD, ARGV[6])
 end
-local header = {NOW, mark_change, loss, is_alarm and 1 or 0, 0}
+local origin, emptied_at = mark[8], mark[9]
+if not origin then origin = type(redis.pcall('HSET', KEYS[2], 'o', NOW)) == 'number' and NOW or '' end
+
+-- Return a text that changes when the server is emptied, and again when a trigger finds that out.
+local function generation() return emptied_at and origin .. ' emptied' or origin end
+
+local header = {NOW, mark_change, loss, is_alarm and 1 or 0, 0, generation()}
 
 local function stamp_write()
   local time = math.max(now, stamp + 1, accounted_until)

@@ -15,7 +15,8 @@ from jmsclient.history.redis.encoding import ScriptCall
 from jmsclient.history.redis.servers import ConnectionManager, Request, is_read_only, receive, send
 
 SCRIPT = b"".join(Path(__file__).with_name(name).read_bytes() for name in ("compact.lua", "mark.lua", "redis.lua"))
-MARK_SCRIPT = Path(__file__).with_name("mark.lua").read_bytes() + b"return header"
+MARK_SCRIPT = Path(__file__).with_name("mark.lua").read_bytes() + b"return {header}"
+HOLD_SCRIPT = b"".join(Path(__file__).with_name(name).read_bytes() for name in ("mark.lua", "hold.lua"))
 SHA = hashlib.sha1(SCRIPT).hexdigest()  # noqa: S324  # Redis identifies a script by its SHA-1
 MAX_ATTEMPTS = 3
 """The maximum number of times that a call is sent while its keys keep moving to another server."""

@@ -67,7 +67,9 @@ def find_problems(overview: Json, destinations: list[Json]) -> list[Problem]:
     """Return all problems, errors first. `destinations` holds the rows of all sampled destinations."""
     problems = [*_server_problems(overview), *_from("workers", _worker_problems(overview))]
     health = _health_problems(overview)
-    suspended = [trigger["key"] for trigger in overview["triggers"] if trigger["reason"] == "history_unavailable"]
+    suspended = [
+        trigger["key"] for trigger in overview["triggers"] if trigger["reason"] in ("history_unavailable", "history_emptied")
+    ]
     outages = {key: health.pop(f"health:history:{key}", None) for key in suspended}  # each is shown as its suspension's cause
     problems += _from("triggers", health.values())
     for trigger in overview["triggers"]:
@@ -206,6 +208,10 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
         cause, since = (f" {outage.text}", outage.since) if outage else ("", None)
         text = f"Its history is not responding. It resumes automatically.{cause}"
         yield Problem(key, "wrong", title, text, about=row_key, since=since, source="history")
+    elif reason == "history_emptied":
+        yield Problem(
+            key, "wrong", title, trigger.get("suspension") or "Its history was emptied.", "Resume", act=resume, about=row_key
+        )
     elif reason == "retry_failure":
         explanation = trigger["suspension"] or "Fix the cause, then resume it."
         yield Problem(key, "wrong", title, f"Its messages keep failing. {explanation}", "Resume", act=resume, about=row_key)

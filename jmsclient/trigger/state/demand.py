@@ -24,7 +24,7 @@ class Pause(StrEnum):
     """A reason not to fetch."""
 
     SUSPENSION = auto()
-    """`Suspension`: the application, exhausted retries or a history outage have suspended the trigger."""
+    """`Suspension`: the application, exhausted retries, a history outage or a hold have suspended the trigger."""
     DEFERRED = auto()
     """`DeferredMessages`: no more messages can be deferred until one is due."""
     ORDER = auto()

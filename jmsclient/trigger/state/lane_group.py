@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.contract import token_factory
 from jmsclient.trigger.state.failure_streak import FailureStreak
+from jmsclient.trigger.state.hold import Hold
 from jmsclient.trigger.state.message_log import LogThrottle
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
@@ -157,5 +158,6 @@ class LaneGroup:
     """The lane that warns of overlapping message groups acquires this lock and keeps it, so that the trigger warns once."""
     log_throttle: LogThrottle = field(default_factory=LogThrottle)
     history_calls: SharedHistoryCalls | None = None
+    hold: Hold | None = None
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

@@ -400,3 +400,13 @@ def test_pool_lends_over_100_connections_unless_the_url_limits_it(
         with pytest.raises(redis.ConnectionError, match="Too many connections") if is_limited else nullcontext():
             for _ in range(101):
                 borrowed.callback(pool.release, pool.get_connection())
+
+
+@pytest.mark.rule("TR-53")
+def test_cluster_holds_only_the_trigger_whose_keys_are_gone(cluster: list[RedisServer]) -> None:
+    with open_history(cluster_url(cluster), namespace="held") as history:
+        assert isinstance(history, RedisHistory)
+        known = {trigger: history.holds.update(trigger, None, 60, resume=False).generation for trigger in ("orders", "refunds")}
+        mark = history._keys.mark("orders")
+        history._query(mark, [("DEL", mark)])
+        assert [history.holds.update(trigger, known[trigger], 60, resume=False).is_held for trigger in known] == [True, False]

@@ -37,13 +37,13 @@ def local_history(folder: Path, cell: Cell) -> Iterator[DocumentHistory]:
 
 @contextmanager
 def redis_history(url: str, cell: Cell) -> Iterator[DocumentHistory]:
-    """Yield a history in a new namespace. A server without its mark counts as having lost data."""
+    """Yield a history in a new namespace. A mark without the time of a loss counts as having lost data."""
     import redis
 
     with open_history(url, namespace=uuid4().hex, operation_timeout=TIMEOUT) as history, redis.Redis.from_url(url) as client:
         history.trust()
         if cell.history == "cautious":
-            client.delete("jmsclient:mark")
+            client.hdel("jmsclient:mark", "l")
         try:
             yield history
         finally:
