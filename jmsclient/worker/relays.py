@@ -20,7 +20,7 @@ class Relays(dict[str, Relay]):
         resources: SendResources,
         clock: Clock,
         on_failed: Callable[[], None],
-        brokers: Sequence[str] | None = None,
+        brokers: Sequence[str],
     ) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""
         store = database.outbox

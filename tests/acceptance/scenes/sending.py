@@ -5,8 +5,11 @@ import time
 from contextlib import closing
 
 from jmsclient import Delivery, JmsClientError, Session, Topic, UnsupportedFeatureError, Worker
+from jmsclient.destination import parse_destination
 from jmsclient.history import open_history
+from jmsclient.history.commands import Complete
 from jmsclient.outbox import Outbox
+from jmsclient.outbox.records import new_content, to_record
 from tests.acceptance.catalogue import also_transacted, scene, scenes
 from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
@@ -55,6 +58,8 @@ def refused_send_affects_only_its_own_message(stage, **settings):
         wait_until(lambda: kept() or "reply_dropped" in stage.events, TIMEOUT, message="The refused message was not set aside.")
         stage.wait_for_returns()
     expect("parked or dead-lettered", kept(), [] if "reply_dropped" in stage.events else ["refused"])
+    if not settings.get("transacted"):  # the handler's work is done, and a requeue would repeat it
+        expect("dead letters", dead_letters, [])
     expect("lost connections", stage.events.count("link_lost"), 0)
 
 
@@ -151,6 +156,23 @@ def transacted_session_sends_only_on_commit(stage):
         expect("output", stage.texts(stage.output, 5), numbers(5))
         expect("dead letters", stage.texts(stage.failed, 1), ["bad"])
         stage.wait_for_returns()  # a Java client's rollback returns the failed message, which the worker then drops
+
+
+@scene
+def outbox_keeps_the_messages_for_another_broker(stage):
+    def book(order: str, delivery: Delivery):
+        delivery.send(stage.output, order)
+
+    history_url = f"sqlite:{stage.folder / 'brokers.db'}"  # the target's history would keep the other broker's message
+    output = parse_destination(stage.output)
+    foreign = to_record(output, new_content(output, "foreign", {}), None, brokers=["elsewhere:1"])
+    with open_history(history_url, namespace=stage.namespace) as history:
+        history.outbox.prepare()
+        history.exchange([Complete(trigger=TRIGGER, id="foreign", token="t", outgoing=[foreign])])
+        stage.send("own")
+        with stage.worker(book, history=history_url, outbox=True):
+            expect("output", stage.texts(stage.output, 1), ["own"])
+        expect("waiting outbox queues", history.outbox.destinations(TRIGGER), [foreign.destination])
 
 
 @scene
