@@ -48,6 +48,7 @@ class Shop:
         record = TriggerRecord(self.history.notices, TRIGGER, wall=time.time, **SHORT)
         facts = read_facts(self.history.notices)[TRIGGER]
         record.open(facts, facts.sources or "", is_new=False)
+        record.announce(facts)
 
     def recorded_runs(self):
         return read_facts(self.history.notices)[TRIGGER].runs
@@ -148,14 +149,25 @@ def test_replica_that_outlives_a_kill_prevents_the_doubt(shop):
     assert (shop.drain(**SHORT), shop.runs) == (0, ["buffered"])
 
 
-def test_record_is_read_once_the_history_is_available(shop, monkeypatch):
-    def refuse(subject):
-        raise HistoryUnavailableError("down")
+def refuse(*_):
+    raise HistoryUnavailableError("down")
 
+
+@pytest.mark.parametrize("method", ["read", "post"])
+def test_entries_decide_if_the_store_refuses_notices(shop, monkeypatch, method):
+    monkeypatch.setattr(shop.history.notices, method, refuse)
+    shop.redeliver("crashed")
+    assert shop.drain() == 1
+    shop.redeliver("buffered")
+    assert (shop.drain(), shop.runs) == (0, ["buffered"])
+
+
+def test_record_is_read_once_the_history_is_available(shop, monkeypatch):
     shop.drain()
     shop.redeliver("buffered")
     with monkeypatch.context() as outage:
         outage.setattr(shop.history.notices, "read", refuse)
+        outage.setattr(shop.history, "lookup_many", refuse)
         worker = shop.worker(enabled=False)
         worker.start()
     try:
