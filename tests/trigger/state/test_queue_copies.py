@@ -4,7 +4,7 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient import Message, Queue, Status, Worker, connect
+from jmsclient import Delivery, Message, Queue, Status, Worker, connect
 from jmsclient.history import open_history
 from jmsclient.message import PlainContent
 from jmsclient.message.envelope import EnvelopeContent
@@ -104,3 +104,15 @@ def test_first_queue_travels_with_a_parked_copy_and_its_dead_letter(shop):
         shop.deliver("orders.b", message=letter)  # a requeue can change the destination
         shop.deliver("orders.a")
     assert shop.runs == ["orders.b", "orders.b"]
+
+
+@pytest.mark.rule("TR-78")
+@pytest.mark.parametrize(("queue", "parked"), [("orders.north", 1), ("orders.south", 0)])
+def test_key_may_be_sent_to_another_queue_of_the_wildcard_but_not_to_its_own(shop, queue, parked):
+    def put_back(delivery: Delivery):
+        delivery.send(queue, "order", properties={"uuid": "17"})
+
+    shop.route = put_back
+    with shop.worker() as worker:
+        shop.deliver("orders.north")
+        assert worker.triggers["route"].counters["parked"] == parked
