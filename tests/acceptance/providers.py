@@ -72,7 +72,6 @@ EXCEPTIONS = {
     f"needs {ARTEMIS}": set(PROVIDERS) - {*_AMQP_TO_ARTEMIS, ArtemisCore.name, ArtemisCluster.name, "strict_core"},
     f"needs {ARTEMIS_OVER_AMQP}": set(PROVIDERS) - _AMQP_TO_ARTEMIS,
     "needs message groups in a Java client": _WITHOUT_GROUPS,
-    "a group's messages overlap without order_by, and the trigger warns": _WITHOUT_GROUPS,
     **{
         f"needs {description}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
         for kind, description in SPECIAL_QUEUES.items()

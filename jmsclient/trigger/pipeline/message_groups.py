@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from cachetools import LRUCache
 
 from jmsclient.destination import display_name
+from jmsclient.errors import MessageFormatError
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.transport.contract import Arrival
@@ -20,6 +21,17 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 _group_of = order_key_function(GROUP_ID, 0)
+
+
+def _is_in_any(name: str, arrivals: Sequence[Arrival]) -> bool:
+    """Return whether one of these messages has the property."""
+    for arrival in arrivals:
+        try:
+            if arrival.content.has_property(name):
+                return True
+        except MessageFormatError:
+            continue
+    return False
 
 
 class MessageGroups:
@@ -32,25 +44,26 @@ class MessageGroups:
         self._keys: LRUCache[object, object] = LRUCache(maxsize=1000)  # the `order_by` key of each recent group
         wants_order = declaration.ordered and not declaration.serial and declaration.join is None
         is_concurrent = declaration.concurrency * declaration.parallel_lanes > 1
-        self.may_overlap = wants_order and is_concurrent and (declaration.order_key or order_property) != GROUP_ID
-        """Whether `check_overlap` has to be called."""
         needs_key = wants_order and declaration.order_key is None and not declaration.transacted
-        self.awaited_property = order_property if needs_key else None
-        """The property that becomes the lane's order key once a message has it. Until then, the lane pays for no ordering."""
-        self._key_of = order_key_function(self.awaited_property, 0)
+        self.awaited_properties = list(dict.fromkeys([order_property or GROUP_ID, GROUP_ID])) if needs_key else []
+        """The properties of which the first to appear becomes the lane's order key. Until then, the lane pays for no ordering."""
+        self.may_overlap = wants_order and is_concurrent and not needs_key and (declaration.order_key or order_property) != GROUP_ID
+        """Whether `check_overlap` has to be called."""
 
     def starts_order(self, arrivals: Sequence[Arrival]) -> bool:
-        """Make `awaited_property` the lane's order key if one of these messages has it, and return whether that was the case."""
-        if self.awaited_property is None or all(self._key_of(arrival) is None for arrival in arrivals):
-            return False
-        self._in_flight.order_by(self.awaited_property)
-        self.awaited_property = None
-        return True
+        """Make an awaited property the lane's order key if one of these messages has it, and return whether that was the case."""
+        for name in self.awaited_properties:
+            if _is_in_any(name, arrivals):
+                self._in_flight.order_by(name)
+                self.awaited_properties = []
+                self.may_overlap = name != GROUP_ID
+                return True
+        return False
 
     def has_grouped(self, arrivals: Iterable[Arrival]) -> bool:
         """Return whether one of these messages is ordered by its group, although the trigger has no `order_by`."""
         has_begun = self._in_flight.order_key is not None and self._declaration.order_key is None
-        return has_begun and any(self._key_of(arrival) is not None for arrival in arrivals)
+        return has_begun and any(self._in_flight.key_of(arrival) is not None for arrival in arrivals)
 
     def check_overlap(self, arrival: Arrival) -> None:
         """Warn once if this message has a group whose messages may run at the same time."""

@@ -59,7 +59,7 @@ def groups_keep_their_order_with_an_order_key(stage):
 
 
 @scene
-def groups_keep_their_order_or_the_trigger_warns(stage):
+def groups_keep_their_order_in_one_worker(stage):
     runs, events = [], [f"a{number}" for number in range(10)]
 
     def apply(event: str):
@@ -69,11 +69,7 @@ def groups_keep_their_order_or_the_trigger_warns(stage):
     send_groups(stage, events)
     with stage.worker(apply, concurrency=3):
         wait_for_runs(runs, len(events))
-    if stage.connection.capabilities.order_property == GROUP:
-        expect("runs", runs, events)
-        return None
-    expect("warnings", stage.events.count("groups_overlap"), 1)
-    return "a group's messages overlap without order_by, and the trigger warns"
+    expect("runs", runs, events)
 
 
 @scene

@@ -17,7 +17,7 @@ Q = "queue:///rows"
 @pytest.mark.parametrize(
     ("settings", "advice"),
     [
-        ({"concurrency": 4}, "order_by=True to keep their order, or ordered=False"),
+        ({"concurrency": 4}, None),
         ({"concurrency": 4, "transacted": True}, "concurrency=1"),
         ({"concurrency": 4, "order_by": "step"}, "order_by=True"),
         ({"concurrency": 4, "order_by": "customer"}, None),
@@ -40,6 +40,26 @@ def test_overlapping_groups_get_one_warning(caplog, settings, advice):
             jms.settled()
     warnings = [text for text in caplog.messages if "at the same time" in text]
     assert [advice in text for text in warnings] == [True] * bool(advice)
+
+
+@pytest.mark.rule("TR-71")
+@pytest.mark.parametrize("order_property", [None, "JMSXGroupID", "JMS_BEA_UnitOfOrder"])
+@pytest.mark.parametrize(("settings", "expected"), [({}, "bac"), ({"ordered": False}, "cba")])
+def test_group_keeps_its_order_without_order_by(order_property, settings, expected):
+    runs = []
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, order_property=order_property)) as backend:
+        worker = Worker(backend.url)
+
+        @worker.trigger(Q, concurrency=4, **settings)
+        def apply(row: str):
+            if row == "a" or (row == "b" and settings):  # wait for those that may overtake
+                wait_until(lambda: ("b" if row == "a" else "c") in runs)
+            runs.append(row)
+
+        backend.deliver(Q, [Message(row, properties={"JMSXGroupID": group}) for row, group in zip("acb", "778", strict=True)])
+        with worker:
+            wait_until(lambda: len(runs) == 3)
+    assert "".join(runs) == expected
 
 
 def batch_worker(backend, batches):

@@ -528,3 +528,23 @@ def test_suspended_trigger_runs_a_complete_join_set(backend, tmp_path):
     with worker:
         backend.deliver(Q, "1")
         assert wait_until(lambda: ran) == ["suspended"]
+
+
+@pytest.mark.rule("TR-34")
+def test_decided_message_runs_only_in_a_worker_whose_selector_matches(history, caplog, monkeypatch):
+    monkeypatch.setattr(parked, "UNSELECTED_WARNING_AGE", 0.0)
+    runs = []
+
+    def worker_for(selector):
+        worker = Worker(f"embedded:{history.namespace}", history=history)
+        worker.trigger(Q, selector=selector)(lambda: runs.append(selector))
+        return worker
+
+    for id_ in ("1", "2"):
+        park(history, id_)
+        history.decide(Q, id_, "new", "ada", source="uuid")
+    with worker_for("uuid = '2'"):
+        wait_until(lambda: runs and "'1' waits for a worker whose selector matches" in caplog.text)
+        with worker_for("uuid = '1'"):
+            wait_until(lambda: not history.decided(Q) and len(runs) == 2)
+    assert runs == ["uuid = '2'", "uuid = '1'"]
