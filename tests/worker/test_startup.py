@@ -295,3 +295,18 @@ def test_stop_in_forked_child_leaves_the_parents_worker_running(tmp_path: Path) 
             assert (tmp_path / "control.sock").exists()
             backend.deliver(Q, "a")
             wait_until(lambda: ran == ["a"])
+
+
+@pytest.mark.parametrize("in_lifespan", [False, True])
+def test_start_enables_the_loggers_that_a_configuration_has_disabled(monkeypatch, in_lifespan):
+    @contextmanager
+    def lifespan(_):
+        logger.disabled |= in_lifespan
+        yield
+
+    logger = logging.getLogger("jmsclient.trigger")
+    monkeypatch.setattr(logger, "disabled", not in_lifespan)
+    worker = Worker("embedded:", lifespan=lifespan)
+    worker.trigger("orders")(lambda: None)
+    with worker:
+        assert not logger.disabled
