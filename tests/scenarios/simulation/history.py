@@ -38,6 +38,7 @@ from tests.scenarios.simulation.scheduler import Process, SimpleQueue
 from tests.scenarios.simulation.world import World
 
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting", "next_due", "release_due")
+OUTBOX_CALLS += ("triggers", "in_use", "backlog_with_delayed")
 
 
 class ConstraintError(Exception):
