@@ -59,8 +59,9 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
         ("7", "send_in_doubt", "`decide --send-again`"),
     ],
 )
-def test_logged_command_fits_the_message_and_omits_credentials(parked_id, reason, expected):
+def test_logged_command_fits_the_message_and_omits_credentials(monkeypatch, parked_id, reason, expected):
     with open_history("redis://ada:secret@history.invalid:6379/2") as history:  # never connects
+        monkeypatch.setattr(history, "lost_at", lambda trigger: 1)
         text = instructions(history, "orders", parked_id, reason)
     assert expected in text
     assert "--history 'redis://***@history.invalid:6379/2'`" in text
