@@ -18,6 +18,7 @@ NON_SETTING_FIELDS = {
     "loop",
     "context",
     "is_spare",
+    "is_limit_implied",
     "service",
     "reads_dead_letters",
     "destination_settings",
