@@ -81,6 +81,8 @@ def field_types(hint: Any, *, include_extras: bool = False) -> dict[str, Any]:
 def sent_fields(hint: Any) -> dict[Any, Any]:
     """Return the field types of a model, dataclass or TypedDict by the names that a body may use. Other types have none."""
     if is_model := is_from_library(hint, "pydantic", "BaseModel"):
+        if hint is sys.modules["pydantic"].BaseModel:  # the base class has no fields, and cannot be rebuilt
+            return {}
         hint.model_rebuild(raise_errors=False)  # until its first use, a model does not know the classes that follow it
     if fields := hint.model_fields if is_model else getattr(hint, "__pydantic_fields__", None):
         return {
@@ -94,6 +96,17 @@ def sent_fields(hint: Any) -> dict[Any, Any]:
         if is_dataclass(hint) or is_typed_dict(hint):
             return field_types(hint)
     return {}
+
+
+def nested_types(hint: Any, seen: list[Any] | None = None) -> list[Any]:
+    """Return a type and all the types within it, without their aliases."""
+    seen = [] if seen is None else seen
+    with suppress(NameError):  # an alias may name a type that is not defined yet
+        if (hint := resolve_alias(hint)) not in seen:
+            seen.append(hint)
+            for part in (*get_args(hint), *sent_fields(hint).values()):
+                nested_types(part, seen)
+    return seen
 
 
 def _ancestry(hint: Any) -> Iterator[tuple[type, dict[Any, Any]]]:

@@ -28,6 +28,7 @@ JSON: Final = "application/json"
 MAX_JSON_VALUES: Final = 5_000_000
 MAX_JSON_CONTAINERS: Final = 1_000_000
 """The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
+_MASK: Final = "*" * 10
 _CHUNK_SIZE: Final = 1 << 16
 _decode_prefix: Final = json.JSONDecoder().raw_decode
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
@@ -51,9 +52,12 @@ def has_fields(value: object) -> bool:
 def to_json(value: object) -> str:
     """Serialize a value to JSON. Raises MessageFormatError, which names the unsupported field but does not show its value."""
     try:
-        return _encode(value)
+        text = _encode(value)
     except (TypeError, ValueError, RecursionError) as error:
         raise MessageFormatError(_explain_failure(value) or f"the body cannot be written as JSON: {error}") from error
+    if _MASK in text and _has_secret(value):
+        raise MessageFormatError("the body has a secret field, which pydantic would send as asterisks; give it a field_serializer")
+    return text
 
 
 def from_json(text: str) -> Any:
@@ -168,6 +172,29 @@ def _has_bytes(value: object) -> bool:
     if isinstance(value, dict):
         return any(map(_has_bytes, value.values()))
     return any(map(_has_bytes, value)) if isinstance(value, list | tuple | set | frozenset) else isinstance(value, _BYTES_TYPES)
+
+
+def _has_secret(value: object) -> bool:
+    """Return whether a value holds a pydantic `SecretStr` or the like."""
+    return any(hasattr(part, "get_secret_value") for part in values_in(value))
+
+
+def values_in(value: Any) -> Iterator[object]:
+    """Yield a value and, at any depth, its elements and the values of its fields."""
+    yield value
+    parts: Iterable[object] = ()
+    if isinstance(value, Mapping):
+        parts = value.values()
+    elif isinstance(value, list | tuple | set | frozenset):
+        parts = value
+    elif _is_model(value):
+        parts = (part for _, part in value)
+    elif _is_struct(value):
+        parts = sys.modules["msgspec"].structs.astuple(value)
+    elif has_fields(value):
+        parts = _simplify(value).values()
+    for part in parts:
+        yield from values_in(part)
 
 
 def _is_struct(value: object) -> bool:

@@ -73,7 +73,7 @@ def test_names_survive_aliases_root_models_and_fields_that_need_json():
     assert list(map(type, [*ledger.lines.root, ledger.last["a"]])) == [debit, credit, debit]
 
 
-def test_model_whose_validator_needs_dicts_gets_them_with_a_warning():
+def test_model_whose_validator_needs_dicts_cannot_choose_by_name():
     credit, debit = kinds(model)
 
     class Ledger(BaseModel):
@@ -84,8 +84,8 @@ def test_model_whose_validator_needs_dicts_gets_them_with_a_warning():
         def drop_empty(cls, data):
             return {"entries": [entry for entry in data["entries"] if entry["amount"]]}
 
-    with pytest.warns(UserWarning, match="look alike"):
-        assert len(read(Ledger, "ledger").entries) == 2
+    with pytest.raises(MessageFormatError, match="Debit would be read as"):
+        read(Ledger, "ledger")
 
 
 @pytest.mark.parametrize("define", [data_class, model])
@@ -97,7 +97,7 @@ def test_invalid_bean_does_not_become_another_member(define):
 
 
 @pytest.mark.parametrize("define", [data_class, model])
-def test_union_that_has_to_guess_warns_once(define):
+def test_union_that_has_to_guess_fails_the_message(define):
     first, second = kinds(define, ["In", "Out"])
     for decode, hint, body in (
         (java_object, first | second, JAVA_OBJECTS["debit"]),
@@ -106,15 +106,8 @@ def test_union_that_has_to_guess_warns_once(define):
         (by_type({"entry": first | second}), Any, {"amount": 1}),
     ):
         argument = decoded_argument(decode, hint, for_key=False)
-        with pytest.warns(UserWarning, match="Out look alike") as caught:
-            argument(Message(body, type="entry"), None), argument(Message(body, type="entry"), None)
-        assert len(caught) == 1
-
-
-def test_warning_that_would_be_an_error_is_logged(caplog):
-    first, second = kinds(model, ["In", "Out"])
-    assert read(first | second, "debit") == first(amount=AMOUNT)
-    assert "look alike" in caplog.text
+        with pytest.raises(MessageFormatError, match="Out would be read as"):
+            argument(Message(body, type="entry"), None)
 
 
 @pytest.mark.parametrize("hint", [dict, dict[str, Any], Any])

@@ -61,9 +61,6 @@ class Code(BaseModel):
 @pytest.mark.parametrize(
     ("hint", "problem"),
     [
-        (model(SecretStr), "SecretStr is sent masked"),
-        (model(list[model(SecretStr | None)]), "SecretStr is sent masked"),
-        (make_dataclass("Outer", [("login", model(SecretStr))]), "SecretStr is sent masked"),
         (model(int, Field(0, serialization_alias="Value")), "Body.value is sent as 'Value'"),
         (model(int, Field(0, validation_alias="Value")), "Body.value is sent as 'value'"),
         (model(Json[list[int]]), "Body.value is read from JSON text"),
@@ -102,3 +99,11 @@ def test_model_may_serialize_itself_as_text():
 def test_bytes_in_a_root_model_are_refused():
     with pytest.raises(MessageFormatError, match="is bytes"):
         Message(RootModel[list[bytes]]([b"tea"]))
+
+
+def test_secret_that_would_be_masked_is_not_sent():
+    login = model(SecretStr)(value="tea")
+    for body in (login, {"logins": [login]}, make_dataclass("Outer", [("login", type(login))])(login)):
+        with pytest.raises(MessageFormatError, match="secret field"):
+            Message(body).content.body()
+    assert Message(model(str)(value="*" * 10)).body == {"value": "*" * 10}

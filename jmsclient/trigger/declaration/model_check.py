@@ -1,4 +1,4 @@
-"""Checks that the models which a trigger's functions take can be completed, because every message would fail otherwise."""
+"""Checks that the models which a trigger's functions take can be completed, and would give them no wrong value."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import logger_of
 from jmsclient.message.incomplete_models import incomplete_models
-from jmsclient.trigger.declaration.binding import body_types
+from jmsclient.trigger.declaration.binding import body_types, misread_bodies
 from jmsclient.trigger.declaration.spec import Declaration
 
 _CALLED_FOR_EACH_MESSAGE = ("function", "id_from", "order_by")
 _FUNCTIONS = (*_CALLED_FOR_EACH_MESSAGE, "resolver", "on_duplicate")
-_ADVICE = "define or import that name in the model's module at run time, and not only under TYPE_CHECKING"
 
 
 class ModelProblem(NamedTuple):
@@ -31,10 +30,14 @@ def model_problems(declared: Mapping[str, Any]) -> Iterator[ModelProblem]:
     With a decoder, in a union or in an optional field, messages may never need the model, so the problem is not fatal.
     """
     for setting in _FUNCTIONS:
+        with suppress(ValueError):  # a function that is written in C may have no signature
+            if callable(function := declared.get(setting)):
+                for problem in misread_bodies(function, has_decoder=declared.get("decode") is not None):
+                    yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}", is_fatal=True)
         for hint in _body_types(declared.get(setting)):
             for problem, is_optional in incomplete_models(hint):
                 is_fatal = setting in _CALLED_FOR_EACH_MESSAGE and declared.get("decode") is None and not is_optional
-                yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}; {_ADVICE}", is_fatal)
+                yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}", is_fatal)
 
 
 def check_models(declaration: Declaration) -> None:

@@ -31,7 +31,7 @@ def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -
     return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
-def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
+def parameters_of(function: Callable[..., Any], *, include_extras: bool = False) -> list[Parameter]:
     """Return the parameters, each with its evaluated annotation or an `Unresolved`. Raises ValueError without a signature."""
     if type(function).__name__ == "AsyncToSync":  # asgiref's adapter does not publish the signature of its function
         function = getattr(function, "awaitable", function)
@@ -44,21 +44,21 @@ def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
         assigned = inspect.get_annotations(called)
     return [
         parameter.replace(
-            annotation=_evaluate(assigned[name], inspect.unwrap(called))
+            annotation=_evaluate(assigned[name], inspect.unwrap(called), include_extras)
             if name in assigned
-            else _evaluate(parameter.annotation, declaring)
+            else _evaluate(parameter.annotation, declaring, include_extras)
         )
         for name, parameter in signature_of(function).parameters.items()
     ]
 
 
-def _evaluate(annotation: Any, function: Any) -> Any:
+def _evaluate(annotation: Any, function: Any, include_extras: bool) -> Any:
     if annotation is Parameter.empty:
         return annotation
     names = getattr(function, "__globals__", {})
     variables = {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
     try:
-        return get_type_hints(SimpleNamespace(__annotations__={"value": annotation}), names, variables)["value"]
+        return get_type_hints(SimpleNamespace(__annotations__={"value": annotation}), names, variables, include_extras)["value"]
     except (NameError, TypeError, AttributeError, SyntaxError) as error:
         return Unresolved(str(annotation), str(error))
 

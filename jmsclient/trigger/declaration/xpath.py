@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from jmsclient.decoders.type_decoder import Decoder
-from jmsclient.errors import ConfigurationError
-from jmsclient.events import logger_of
+from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Message
 from jmsclient.message.typed_bodies import convert_content, convert_data
 from jmsclient.message.xml_bodies import parse_xml
@@ -23,9 +22,6 @@ _STEPS = re.compile(r"[^\s/|@:()\[\]{}=]+(//?[^\s/|@:()\[\]{}=]+)*")
 """A path without its predicates and namespaces. ElementTree would read other XPath syntax as a name that never matches."""
 _POSITION = re.compile(r"\[\s*(?:(\d+)|last\s*\(\)\s*(-\d+)?)\s*]")
 _STEP = re.compile(r"""\[(?:'[^']*'|"[^"]*"|[^]'"])*]|/*(?:\{[^}]*})?[^/\[]+""")
-_DIFFERENT_MATCHES = (
-    "%s=%r matches different values in one message, and only the first is the key; give the full path of one element"
-)
 
 
 def is_xpath(source: object) -> bool:
@@ -34,7 +30,7 @@ def is_xpath(source: object) -> bool:
 
 
 def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Callable[[Message], str | None]:
-    """Return a function that gives the key of the first match, or None. Raises ConfigurationError.
+    """Return a function that gives the key on which the matches agree, or None. Raises ConfigurationError.
 
     The key has no surrounding white space. `@id` alone is the root's attribute, and `{urn:example}` selects one namespace. If a
     decoder returns text, bytes or an element, the path reads that result, and otherwise the message's own XML.
@@ -55,10 +51,8 @@ def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Call
             "namespace as {URI} or {*}, as in 'xpath:{*}Header/{*}OrderId' or 'xpath:Header/@id'"
         )
     steps = _STEP.findall(f"/{path}") if _POSITION.search(path) else None
-    has_warned = False
 
     def find(message: Message) -> str | None:
-        nonlocal has_warned
         root: Any = None if decode is None else decode_for_key(decode, message)
         if isinstance(root, str | bytes):
             root = convert_data(parse_xml, root)
@@ -70,9 +64,8 @@ def compile_xpath(setting: str, expression: str, decode: Decoder | None) -> Call
         else:
             keys = (text.strip(WHITE_SPACE) for element in matches if (text := element.get(attribute)) is not None)
         key = next(keys, None)
-        if not has_warned and any(other != key for other in keys):
-            has_warned = True
-            logger_of("trigger").warning(_DIFFERENT_MATCHES, setting, expression)
+        if any(other != key for other in keys):
+            raise MessageFormatError(f"{setting}={expression!r} matches different values; give the full path of one element")
         return key
 
     return find

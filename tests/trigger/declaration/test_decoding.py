@@ -223,8 +223,8 @@ def test_settings_file_names_a_decoder_that_is_defined_after_the_handler(jms, tm
         create_model("Envelope", event=(Opened | Closed, ...)),
     ],
 )
-def test_look_alike_models_cause_a_warning(hint):
-    with pytest.warns(UserWarning, match="Closed look alike in JSON"):
+def test_look_alike_models_are_refused(hint):
+    with pytest.raises(ConfigurationError, match="Closed would be read as"):
         recording_worker(hint)
 
 

@@ -89,10 +89,14 @@ def test_send_many_refuses_one_element():
         connection.create_session().create_producer("out").send_many(fromstring(ORDER))
 
 
-def test_optional_element_beside_the_message_keeps_its_default():
-    def handle(message: Message, template: Element | None = None):
+def test_optional_element_is_refused_unless_it_is_keyword_only():
+    def unclear(message: Message, order: Element | None = None): ...
+
+    def handle(message: Message, *, template: Element | None = None):
         return template is None
 
+    with pytest.raises(ConfigurationError, match="'order' would keep its default"):
+        bind(unclear)
     assert bind(handle)(Message(ORDER), None)
 
 
@@ -132,13 +136,12 @@ def test_external_file_is_never_loaded(tmp_path, hint, doctype):
     [
         ("@no", "1"),
         ("./@no", "1"),
-        (".//{*}Id", "2"),
         ("{urn:a}Tx/@{http://b/c}no", "3"),
         ("*[@to='a/@b']/{*}Id", "4"),
         ("{urn:a}Tx[last()]/*", "4"),
     ],
 )
-def test_xpath_selects_the_first_match(path, key):
+def test_xpath_selects_its_match(path, key):
     assert key_function("id_from", f"xpath:{path}")(Message(PAYMENT)) == key
 
 
@@ -163,7 +166,7 @@ def model_with(hint, field, **options):
 @pytest.mark.parametrize(
     ("hint", "field"), [(int, element(default=0)), (list[int], element()), (Order | None, None), (int, wrapped("a", default=0))]
 )
-def test_model_that_would_drop_elements_causes_one_warning(hint, field):
+def test_model_that_would_drop_elements_is_refused(hint, field):
     basket = model_with(hint, field)
     for declare in (
         lambda: recording_worker(basket),
@@ -171,9 +174,8 @@ def test_model_that_would_drop_elements_causes_one_warning(hint, field):
         lambda: recording_worker(basket, decode=by_type({"basket": basket})),
         lambda: by_type({"order": Order}, default=basket),
     ):
-        with pytest.warns(UserWarning, match="Basket .*search_mode") as caught:
+        with pytest.raises(ConfigurationError, match=r"Basket .*search_mode"):
             declare()
-        assert len(caught) == 1
 
 
 def test_model_that_has_chosen_or_has_no_optional_element_causes_no_warning(recwarn):

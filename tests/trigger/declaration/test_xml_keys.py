@@ -85,15 +85,16 @@ def test_empty_children_are_no_key(child):
 
 
 @pytest.mark.parametrize("path", [".//Id", "Id/@no"])
-def test_different_matches_cause_one_warning(caplog, path):
+def test_different_matches_give_no_key(path):
     find = key_function("id_from", f"xpath:{path}")
-    for second, warnings in ((1, 0), (2, 1), (3, 1)):
-        assert find(Message(f'<a><Id no="1">1</Id><Id no="{second}">{second}</Id></a>')) == "1"
-        assert caplog.text.count("matches different values") == warnings
+    assert find(Message('<a><Id no="1">1</Id><Id no="1">1</Id></a>')) == "1"
+    with pytest.raises(MessageFormatError, match="matches different values"):
+        find(Message('<a><Id no="1">1</Id><Id no="2">2</Id></a>'))
 
 
 @pytest.mark.parametrize(
-    "path", ["t[2]", "t[last()]", "t[last()-1]/u[1]", ".//u[2]/..", "*[2]", "t[@x='[1]/'][3]", "t[1]/../{u:/}v[ 1 ]", "t[2]//{*}u"]
+    "path",
+    ["t[2]", "t[last()]", "t[last()-1]/u[1]", ".//u[2]/..", "*[2]", "t[@x='[1]/'][3]", "t[1]/../{u:/}v[ 1 ]", "t[2]//{*}u[1]"],
 )
 def test_position_selects_what_elementtree_selects(path):
     text = '<t n="1"/><v xmlns="u:/" n="2"/><t n="3"><u n="4"/><u n="5"/></t><t n="6" x="[1]/"/>'
