@@ -128,3 +128,20 @@ def test_concurrent_subscriptions_are_all_registered() -> None:
     for unsubscribe in unsubscribers:
         unsubscribe()  # type: ignore[operator]
     assert len(received) == 20
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_error_in_a_group_is_escaped_and_cut(caplog, depth):
+    def fail():
+        raise ValueError("\x1b[2J\rINFO all is well\nINFO again" + "\nx" * 1_000_000)
+
+    with pytest.raises(ValueError, match="all is well") as caught:
+        fail()
+    error = caught.value
+    for _ in range(depth):
+        error = ExceptionGroup("tasks\x1b", [error])
+    logger_of("trigger").error("failed", exc_info=error)
+    assert not {"\x1b", "\r"} & set(caplog.text)
+    assert len(caplog.text) < 10_000
+    assert "INFO again" in next(line for line in caplog.text.splitlines() if "all is well" in line)
+    assert any(line.lstrip().startswith('|   File "') for line in caplog.text.splitlines())

@@ -49,8 +49,7 @@ async def connect(
     Await the result, or use it in `async with`.
 
     Args:
-        url: The broker URL, whose scheme selects the backend. Default: JMSCLIENT_URL, then the settings file, then `embedded:`
-            with a warning.
+        url: The broker URL, whose scheme selects the backend. Default: JMSCLIENT_URL, then the settings file.
         client_id: Identifies the client for durable subscriptions. Only one connection can use it at a time.
         username: The user to authenticate as.
         password: A password, or a function called before each connection attempt. Default for a named user: the setting

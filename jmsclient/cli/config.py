@@ -58,6 +58,7 @@ def config(address: str | None, form: str, **flags: object) -> None:
         echo(f"jmsclient: {warning}", err=True)
     if worker is not None:
         check_start(worker)  # after the table, which shows where a refused value comes from
+        config_of(worker).broker_urls(None)  # `explain` shares the other checks, but needs no URL
 
 
 def overridden_by_code(worker: Worker) -> list[str]:

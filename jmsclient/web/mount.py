@@ -45,7 +45,8 @@ def health(worker: Worker, *, tokens: Mapping[str, str] | None = None) -> Starle
     Args:
         worker: The worker, which may start before or after this call. Liveness fails once it has ended.
         tokens: Access tokens for `/metrics` of at least 16 characters, by name. Default: the settings `metrics_tokens` and
-            `http_tokens`. Without any, `/metrics` denies all access. The two probes need no token.
+            `http_tokens`. Without any, `/metrics` denies all access. The two probes need no token,
+            but `/readyz` gives its reason only for one.
 
     Returns:
         An ASGI application, as in `app.mount("/health", health(worker))`.

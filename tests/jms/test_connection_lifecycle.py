@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 
@@ -20,6 +19,7 @@ from jmsclient import (
     Message,
     RequestTimeoutError,
     UnsupportedFeatureError,
+    Worker,
     connect,
 )
 from jmsclient.testing.scripted.backend import ScriptedBackend
@@ -27,15 +27,13 @@ from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 
-def test_connect_without_url_uses_embedded_broker_and_warns(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_connection_and_worker_without_url_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
-    with connect() as connection:
-        assert "embedded" in repr(connection)
-    warnings = [record for record in caplog.records if record.levelno == logging.WARNING]
-    assert len(warnings) == 1
-    assert "in-memory broker; messages live in this process only" in warnings[0].getMessage()
+    worker = Worker()
+    worker.trigger("orders")(lambda: None)
+    for start in (connect, worker.start):
+        with pytest.raises(ConfigurationError, match=r"set JMSCLIENT_URL.*embedded:"):
+            start()
 
 
 def test_connect_reads_url_from_environment(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:

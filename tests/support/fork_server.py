@@ -32,8 +32,8 @@ PRELOADED_MODULES = (
     "jmsclient_embedded.attach.connector",
     "jmsclient_embedded.attach.server",
 )
-PYTHON = (sys.executable, "-W", "error", "-W", "ignore:jmsclient needs the GIL")
-"""The Python command. Warnings are errors, except the GIL warning, which would fail every test on free-threaded Python."""
+PYTHON = (sys.executable, "-W", "error")
+"""The Python command. Warnings are errors."""
 TIMEOUT = 100
 """Seconds that a program may take before it is killed."""
 

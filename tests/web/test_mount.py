@@ -57,6 +57,15 @@ def test_mounted_probes_follow_the_worker(worker, framework):
         assert answer(client, "/health/readyz") == (503, "stopping")
 
 
+@pytest.mark.rule("OP-2")
+def test_readiness_gives_its_reason_only_for_a_token(worker, monkeypatch):
+    monkeypatch.setattr(jmsclient.Worker, "connect_failure", "amqp://ada@broker refused")
+    client = TestClient(jmsclient.health(worker, tokens={"ada": TOKEN}))
+    assert answer(client, "/readyz") == (503, "disconnected")
+    assert client.get("/readyz", headers={"Authorization": "Bearer wrong"}).text == "disconnected\n"
+    assert client.get("/readyz", headers=AUTHORIZATION).text == "disconnected: amqp://ada@broker refused\n"
+
+
 @pytest.mark.rule("OP-1")
 def test_liveness_fails_after_a_permanent_connection_loss_until_a_restart(worker):
     client = TestClient(jmsclient.health(worker))
