@@ -52,7 +52,7 @@ def pay(order: Order) -> None:
 
 
 def is_payment_clear(order: Order) -> Status:
-    """Decide on an order after a crash. A missing payment may still be on its way, and a Duplicate would lose the receipt."""
+    """Decide on an order after a crash. A missing payment may still be on its way, and a Duplicate would need a person."""
     return Status.NEW if payment_state(order) == "paid" else Status.IN_DOUBT
 
 
