@@ -197,7 +197,7 @@ def _weblogic_target():
     jars = compiled(sources / "pom.xml", sources / "WebLogicStandIn.java", "vendor-clients").split(":")
     jars.append(str(build(sources / "weblogic_helper", jars)))
     return Target(
-        url="t3://app:s3cret@unused.invalid?jndi.java.naming.factory.initial=WebLogicStandIn",
+        url="t3://app:s3cret@unused.invalid?insecure_plain=yes&jndi.java.naming.factory.initial=WebLogicStandIn",
         queues=tuple(f"jms/{name}" for name in _QUEUES),
         environment={**_QUICK_START, "CLASSPATH": ":".join(jar for jar in jars if "com.ibm" not in Path(jar).name)},
     )

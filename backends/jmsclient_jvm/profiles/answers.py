@@ -20,7 +20,9 @@ class AnswerSettings:
     milliseconds: int | None = None
     """The time for which `SendAnswers` waits for an answer, or None if the connection gets no answers."""
     advice: str | None = None
-    """The remedy if the client's version or settings hide the refusal of a persistent send."""
+    """The remedy if the client's settings hide the refusal of a persistent send."""
+    required_upgrade: str | None = None
+    """The remedy if the client's version hides it."""
 
     def request(self) -> None:
         """Ask for answers. Call this before the user's properties are set, which may override it."""
@@ -30,7 +32,7 @@ class AnswerSettings:
         return False
 
     def on_connected(self, *, is_transacted: bool) -> None:
-        """Set `milliseconds` and `advice`. From now on, only the sessions that are created under `turned_on` get answers."""
+        """Set `milliseconds` and the remedies. From now on, only the sessions that are created under `turned_on` get answers."""
 
     @contextmanager
     def turned_on(self) -> Iterator[None]:
@@ -71,8 +73,10 @@ class ArtemisAnswerSettings(AnswerSettings):
         if is_transacted and self._is_requested:
             self.milliseconds = int(self._factory.getCallTimeout())
             self._set_window(_NO_WINDOW)
+        elif is_transacted and self._reports_each_answer:
+            self.advice = "remove set.confirmationWindowSize"
         elif is_transacted:
-            self.advice = "remove set.confirmationWindowSize" if self._reports_each_answer else "use Artemis's client 2.28 or later"
+            self.required_upgrade = "use Artemis's client 2.28 or later"
         elif not self._factory.isBlockOnDurableSend():
             self.advice = "turn blockOnDurableSend on"
 

@@ -13,7 +13,7 @@ import jpype
 from cachetools import LRUCache
 
 from jmsclient.destination import Destination
-from jmsclient.errors import DestinationPausedError, JmsClientError
+from jmsclient.errors import DestinationPausedError, JmsClientError, UnsupportedFeatureError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
@@ -96,7 +96,11 @@ class WebLogicProfile(Profile):
         return MemberBrowsers([open_member(member) for member in self._members_of(destination).available.values() or [source]])
 
     def check_topic(self, topic: Destination) -> None:
-        self._members_of(topic)  # the report of the members causes the warning
+        if members := self._members_of(topic).partitions:
+            raise UnsupportedFeatureError(
+                f"{topic.name} is a partitioned distributed topic, so a subscriber would get the messages of only one member; "
+                f"subscribe to each member (now {', '.join(members)}), or set the topic's forwarding policy to Replicated"
+            )
 
     def _members_of(self, destination: Destination) -> QueueMembers:
         if not (self._environment and _is_jndi_name(destination)):

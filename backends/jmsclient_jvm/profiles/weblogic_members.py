@@ -39,6 +39,8 @@ class QueueMembers:
         self.name = name
         self.is_physical = False
         """Whether the destination is known not to be a distributed queue."""
+        self.partitions: list[str] = []
+        """The members' JNDI names, if the destination is a partitioned distributed topic."""
         self.available: dict[str, Any] = {}
         """The members' Java destinations by JNDI name. The dictionary is replaced and never changed, so readers need no lock."""
         self.last_served = ""
@@ -80,21 +82,14 @@ class QueueMembers:
         if any(detail.getType() != types.DESTINATION_TYPE_DD_QUEUE for detail in details):
             partitioned = getattr(types, "DESTINATION_TYPE_PARTITIONED_DT", None)
             partitions = [str(detail.getJNDIName()) for detail in details if detail.getType() == partitioned]
-            if partitions and self.name not in partitions and not self.is_physical:
-                self._warn_of_partitions(partitions)
+            if self.name not in partitions and not self.is_physical:
+                self.partitions = partitions
             self.is_physical = True
         else:
             added = {str(detail.getJNDIName()): detail.getDestination() for detail in details}
             with self._lock:
                 self.available = self.available | added
         self._reported.set()
-
-    def _warn_of_partitions(self, members: list[str]) -> None:
-        text = (
-            f"{self.name} is a partitioned distributed topic, so this subscriber gets the messages of only one member; "
-            f"subscribe to each member (now {', '.join(members)}), or set the topic's forwarding policy to Replicated"
-        )
-        emit("jvm", "topic_partitioned", text, level=logging.WARNING, destination=self.name)
 
     def _remove(self, _name: str, details: Any) -> None:
         names = {str(detail.getJNDIName()) for detail in details}

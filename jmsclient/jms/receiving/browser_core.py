@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from jmsclient.destination import Destination, Queue, ReadAheadAllowed, display_name, parse_destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, InvalidDestinationError
 from jmsclient.jms.core.session_core import SessionCore
-from jmsclient.jms.read_ahead import ask_queue
+from jmsclient.jms.read_ahead import ask_broker
 from jmsclient.jms.receiving.consumer_factory import checked_kind, checked_owner, checked_selector
 from jmsclient.message import Message
 from jmsclient.options import DefaultReadAhead
@@ -78,13 +78,13 @@ class BrowserCore:
     def _open_cursor(self) -> BrowserCursor:
         page = _Page()
         context = self._session.context
-        queue = ask_queue(context.transport, self.destination, self._session.request_deadline())
+        destination, queue = ask_broker(context.transport, self.destination, self._session.request_deadline())
         receiver = self._open_receiver(page)
         default = receiver.default_read_ahead
         if default is DefaultReadAhead.UNKNOWN:
             default = context.options.default_read_ahead
         is_disabled = DefaultReadAhead.DISABLED in (default, queue and queue.value)
-        max_page_size = 1 if is_disabled or self.destination.read_ahead_allowed is ReadAheadAllowed.NO else MAX_PAGE_SIZE
+        max_page_size = 1 if is_disabled or destination.read_ahead_allowed is ReadAheadAllowed.NO else MAX_PAGE_SIZE
         cursor = BrowserCursor(self, self._session, page, receiver, max_page_size)
         self._cursors.add(cursor)
         return cursor

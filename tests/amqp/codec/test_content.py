@@ -228,6 +228,18 @@ def test_properties_of_each_amqp_type_are_decoded() -> None:
     }  # fmt: skip
 
 
+def test_name_that_a_java_client_escaped_is_restored() -> None:
+    sent = PlainContent(kind=MessageKind.TEXT, body="tea", properties={"jmsclient_escaped_x_2d_request_2d_id": "17"})
+    assert content(encode(sent, "q", PLAIN)).properties() == {"x-request-id": "17"}
+
+
+@pytest.mark.parametrize("sent", [{}, {"other": "JMSXGroupID"}, {"JMSXGroupID": "7"}, {"jmsclient_escaped_x_2d_id": "7"}])
+@pytest.mark.parametrize(("name", "sent_as"), [("JMSXGroupID", "JMSXGroupID"), ("x-id", "jmsclient_escaped_x_2d_id")])
+def test_property_is_found_without_decoding_the_others(sent: dict[str, Any], name: str, sent_as: str) -> None:
+    raw = encode(PlainContent(kind=MessageKind.TEXT, body="JMSXGroupID", message_id="ID:1", properties=sent), "q", PLAIN)
+    assert content(raw).has_property(name) == (sent_as in sent)
+
+
 def test_group_and_user_fields_map_to_jmsx_properties() -> None:
     fields = [text("ID:1"), binary(b"ada"), *(NULL,) * 8, text("g"), b"\x52\x03"]
     decoded = content(properties(*fields)).properties()

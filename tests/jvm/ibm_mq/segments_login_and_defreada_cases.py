@@ -2,18 +2,32 @@
 
 from types import SimpleNamespace
 
+import jpype
 import pytest
 
-from jmsclient import AcknowledgeMode, ConfigurationError, ConnectionOptions, Message, MessageFormatError, Worker, connect
+from jmsclient import (
+    AcknowledgeMode,
+    ConfigurationError,
+    ConnectionOptions,
+    Message,
+    MessageFormatError,
+    ReadAheadAllowed,
+    ReadAheadClosePolicy,
+    TriggerOptions,
+    Worker,
+    WorkerOptions,
+    connect,
+)
+from jmsclient_jvm.factory import configure_factory, create_factory
 from jmsclient_jvm.profiles import ibm_mq_inquiry
-from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile
+from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile, connection_factory
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
 SEGMENTATION_ALLOWED, SEGMENT, LAST_SEGMENT = 1, 2, 4
 GROUP = b"A".ljust(24, b"\0")
 NO, YES, DISABLED = range(3)
-TOKEN_URL = URL.replace("app@", ":@")
+TOKEN_URL = URL.replace("app@", ":@") + "&insecure_plain=yes"
 
 
 def put_segments():
@@ -94,12 +108,12 @@ def test_token_file_is_read_again_at_each_reconnect(manager, tmp_path, monkeypat
         assert consumer.receive(30).body == "tea"
 
 
-def test_clear_text_password_is_reported(manager, caplog):
-    for host, query in (("a", "&insecure_plain=yes"), ("b", "&tls=yes&peer_name=CN%3DQM1"), ("c", "")):
-        connect(URL.replace("app@unused", f"app:secret@{host}.unused") + query).close()  # the double opens no socket
-    assert [record.jms_peer for record in caplog.records if "without TLS" in record.getMessage()] == [
-        "ibmmq://c.unused.invalid/QM1"
-    ]
+def test_clear_text_password_is_refused(manager):
+    url = URL.replace("app@unused", "app:secret@a.unused")  # the double opens no socket
+    for query in ("&insecure_plain=yes", "&tls=yes&peer_name=CN%3DQM1"):
+        connect(url + query).close()
+    with pytest.raises(ConfigurationError, match="without TLS"):
+        connect(url)
 
 
 @pytest.fixture
@@ -167,3 +181,50 @@ def test_browser_passes_its_flag_to_the_client(manager, session, flag, value):
     put("PRICES", "450")
     assert [message.body for message in session.create_browser(f"PRICES?readAheadAllowed={flag}")] == ["450"]
     assert manager.lastSource.getReadAheadAllowed() == value
+
+
+@pytest.fixture
+def define_entry(monkeypatch):
+    """Return a function that defines the JNDI entry `prices`. Like some naming services, this one always returns one object."""
+
+    def define_entry(kind, flag, policy):
+        entry = jpype.JClass(f"com.ibm.mq.jms.MQ{kind}")("PRICES")
+        entry.setReadAheadAllowed(int(ReadAheadAllowed[flag]))
+        entry.setReadAheadClosePolicy(int(ReadAheadClosePolicy[policy]))
+        monkeypatch.setattr("jmsclient_jvm.context.open_naming", lambda _: SimpleNamespace(lookup=lambda _: entry, close=list))
+        monkeypatch.setattr("jmsclient_jvm.context.create_factory", lambda name, _: create_factory(name, None))
+
+    return define_entry
+
+
+@pytest.mark.parametrize(
+    ("entry", "query", "assumed", "policy"),
+    [
+        (("YES", "DELIVER_ALL"), "", "unknown", "DELIVER_ALL"),
+        (("YES", "DELIVER_CURRENT"), "", "unknown", "DELIVER_CURRENT"),
+        (("YES", "DELIVER_CURRENT"), "&readAheadClosePolicy=DELIVER_ALL", "unknown", "DELIVER_ALL"),
+        (("YES", "DELIVER_ALL"), "&readAheadAllowed=NO", "unknown", None),
+        (("NO", "DELIVER_ALL"), "", "yes", None),
+        (("NO", "DELIVER_CURRENT"), "&readAheadAllowed=YES", "unknown", "DELIVER_CURRENT"),
+        (("AS_DEST", "DELIVER_ALL"), "", "unknown", None),
+    ],
+)
+def test_flags_of_a_jndi_entry_apply_unless_the_program_sets_its_own(manager, define_entry, entry, query, assumed, policy):
+    define_entry("Queue", *entry)
+    worker = Worker(URL, options=WorkerOptions(default_read_ahead=assumed))
+    worker.trigger(f"prices?jndi=true{query}", name="prices", options=TriggerOptions(read_ahead_messages=7))(lambda: None)
+    with worker:
+        buffers = worker.triggers["prices"].read_ahead_buffers
+    assert [(each["policy"], each["limit"]) for each in buffers] == [(policy, 7)] * bool(policy)
+    with connect(URL, options=ConnectionOptions(default_read_ahead=assumed)) as connection:
+        consumer = connection.create_session().create_consumer(f"prices?jndi=true{query}")
+        is_used = consumer.read_ahead.status.name == "YES"
+        assert (consumer.destination.read_ahead_close_policy.name if is_used else None) == policy
+
+
+def test_factory_keeps_its_port_when_its_transport_is_set():
+    factory = connection_factory()
+    factory.setHostName("mq.example.com")
+    factory.setPort(1415)
+    configure_factory(factory, IbmMqProfile(), {"transportType": "1"})
+    assert str(factory.getConnectionNameList()) == "mq.example.com(1415)"

@@ -9,7 +9,7 @@ import jmsclient_jvm
 from jmsclient import ConfigurationError, ConnectionLostError, connect
 from jmsclient.transport.registry import parse_failover_urls, parse_url
 from jmsclient_jvm.settings import parse_settings
-from jmsclient_jvm.tls.warnings import plain_hosts, warn_of_clear_text
+from jmsclient_jvm.tls.warnings import plain_hosts, refuse_clear_text
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, IBM_MQ_CLIENT, OPENWIRE_CLIENT, fetch
 
@@ -119,10 +119,10 @@ def test_hosts_without_tls_are_found(name, value, hosts):
     assert plain_hosts({name: value}) == hosts
 
 
-def test_clear_text_is_reported_once_and_not_for_this_machine(caplog):
-    for peer, hosts in (("local", ["localhost", "127.0.0.2", "[::1]"]), ("far", ["localhost", "mq"]), ("far", ["mq"])):
-        warn_of_clear_text(peer, hosts, "add tls=yes")
-    assert [record.jms_peer for record in caplog.records] == ["far"]
+def test_clear_text_is_refused_except_for_this_machine():
+    refuse_clear_text("local", ["localhost", "127.0.0.2", "[::1]"], "add tls=yes")
+    with pytest.raises(ConfigurationError, match="add tls=yes, or add insecure_plain=yes"):
+        refuse_clear_text("far", ["localhost", "mq"], "add tls=yes")
 
 
 def test_support_jar_was_built_from_the_current_source():

@@ -16,6 +16,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from jmsclient import ConfigurationError, ConnectionLostError, connect
+from jmsclient_jvm.tls.settings import TlsSettings
+from jmsclient_jvm.tls.stores import KeyStores
 
 URLS = {
     "artemis": "artemis://app:s3cret@{}?set.callTimeout=300",
@@ -183,10 +185,17 @@ def test_peer_name_replaces_the_host_name_on_ibm_mq(server, subject, is_accepted
     assert (bool(server.received), "2398" in str(error)) == (is_accepted, not is_accepted)
 
 
-@pytest.mark.parametrize(("query", "warns"), [("reconnect=no", True), ("peer_name=CN%3Dgood", False), ("ca_file=ca.pem", False)])
-def test_ibm_mq_warns_if_the_server_is_not_verified(server, caplog, query, warns):
-    attempt(server, "ibmmq", "good", query)
-    assert ("any certificate from a trusted CA" in caplog.text) == warns
+@pytest.mark.parametrize(("certificate", "is_accepted"), [("good", True), ("wrong-name", False)])
+def test_ibm_mq_verifies_the_host_name_with_tls_alone(server, certificate, is_accepted):
+    context_class = jpype.JClass("javax.net.ssl.SSLContext")
+    default, trusting = context_class.getDefault(), context_class.getInstance("TLS")
+    trusting.init(*KeyStores(TlsSettings(ca_file="ca.pem")).managers(), None)
+    context_class.setDefault(trusting)  # as if Java's own store had the CA
+    try:
+        error = attempt(server, "ibmmq", certificate, "reconnect=no")
+    finally:
+        context_class.setDefault(default)
+    assert (bool(server.received), "peer_name=" in str(error)) == (is_accepted, not is_accepted), error
 
 
 def test_client_log_reaches_logging_without_the_password(server, caplog):
