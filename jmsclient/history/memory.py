@@ -166,8 +166,8 @@ class MemoryHistory(PagedHistory):
     def triggers_with_entries(self, triggers: Collection[str]) -> set[str]:
         with self._lock:
             self._check_open()
-            now = self._clock.monotonic()
-            return {key[0] for key, record in self._records.items() if key[0] in triggers and record.stored.expires_at > now}
+            records, now = self._records.copy(), self._clock.monotonic()
+        return {key[0] for key, record in records.items() if key[0] in triggers and record.stored.expires_at > now}
 
     def statistics(self) -> dict[str, int]:
         with self._lock:

@@ -42,7 +42,13 @@ def test_config_refuses_what_run_refuses(jmsclient, settings, parameters, flags)
     assert "history" in config.stdout
 
 
+def test_check_needs_a_url(jmsclient):
+    jmsclient.write("app.py", APP.format(settings="", parameters=""))
+    result = jmsclient("config", "app:worker")
+    assert (result.returncode, "set JMSCLIENT_URL" in result.stderr) == (2, True)
+
+
 def test_check_creates_no_history_file(jmsclient, tmp_path):
     jmsclient.write("app.py", APP.format(settings="in_doubt='park'", parameters=""))
-    result = jmsclient("config", "app:worker", "--history", f"sqlite:{tmp_path}/new.db")
+    result = jmsclient("config", "app:worker", "--url", "embedded:", "--history", f"sqlite:{tmp_path}/new.db")
     assert (result.returncode, result.stderr, list(tmp_path.glob("new.db*"))) == (0, "", [])

@@ -458,7 +458,7 @@ class Relay:
 
     def store(self, messages):
         items = [SimpleNamespace(token=message.token, arrival=None) for message in messages]
-        stage(lambda _: self.key, SimpleNamespace(outgoing=messages), items, store_delays=False)
+        stage(lambda _: self.key, SimpleNamespace(outgoing=messages), items, store_delays=False, brokers=())
         self.rows += [(len(self.rows) + number, *message.row[1:]) for number, message in enumerate(messages)]
 
     def send_batch(self):

@@ -123,7 +123,7 @@ def test_drop_by_reason_spares_other_reasons_and_later_failures(shop: Shop, monk
 
 @pytest.mark.rule("TR-70")
 def test_topic_dead_letter_is_retried_only_by_its_trigger(open_shop: Callable[..., Shop]) -> None:
-    shop = open_shop(queue="topic://news")
+    shop = open_shop(queue="topic://news", subscription=None)
     shop.send("news-1", fails="key")
     (group,) = shop.reasons(1)
     wait_until(lambda: shop.worker.triggers["book"].counters["completed"])

@@ -186,7 +186,7 @@ class UnavailableHistory(CheckRecordingHistory):
 
 
 @pytest.mark.rule("TR-49")
-def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None:
+def test_unavailable_history_is_probed_and_checked_once() -> None:
     lenient, strict = UnavailableHistory(), UnavailableHistory()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
@@ -198,23 +198,10 @@ def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None
                 )
         worker.start()
         assert [(checked_history.lookups, checked_history.checked) for checked_history in (lenient, strict)] == [
-            (1, []),
+            (1, [False]),
             (1, [True]),
         ]
         worker.stop()
-
-
-def test_worker_without_url_warns_about_the_in_memory_broker(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.delenv("JMSCLIENT_URL", raising=False)
-    with caplog.at_level(logging.WARNING), create_worker(None):
-        pass
-    assert [record.getMessage() for record in caplog.records if "in-memory" in record.getMessage()] != []
-    caplog.clear()
-    with caplog.at_level(logging.WARNING), create_worker("embedded:"):
-        pass
-    assert caplog.records == []
 
 
 class UnauthorizedHistory(MemoryHistory):

@@ -66,7 +66,7 @@ def test_two_triggers_with_one_name_are_refused() -> None:
 
 
 def test_trigger_with_history_none_does_not_inherit_worker_history() -> None:
-    worker = Worker(history="memory:")
+    worker = Worker("embedded:", history="memory:")
     worker.trigger("queue:///a")(handle)
     worker.trigger("queue:///b", history=None)(handle)
     with worker:

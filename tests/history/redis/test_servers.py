@@ -31,7 +31,7 @@ def info(monkeypatch):
 @pytest.mark.rule("TR-52")
 @needs_lua
 def test_evicted_keys_are_reported(info, events):
-    with RedisHistory(new_server()) as history:
+    with RedisHistory(new_server(), may_forget=True) as history:
         history.check()
         info["evicted_keys"] = 3
         history.check()

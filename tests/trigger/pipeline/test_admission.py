@@ -31,7 +31,7 @@ class Lane:
         parts.flow_control.set_hold_deadlines = list
         parts.suspension.blocks_buffer = False
         parts.shutdown.requested = False
-        parts.groups.awaited_property = None
+        parts.groups.awaited_properties = []
         self.admission = AdmissionControl(
             parts.context,
             parts.in_flight,

@@ -101,3 +101,17 @@ def test_first_version_is_dead_lettered_again_without_a_durable_history(shop):
         shop.catalogue.add("milk")
         shop.requeue(first)
         assert (shop.runs, shop.dead_letter().properties["JMS_jmsclient_reason"]) == (["tea"], "in_doubt: id_reused")
+
+
+@pytest.mark.parametrize(("pause", "parked"), [(100, ["id_reused"]), (0, [])])
+def test_older_dead_letter_is_parked_if_its_key_failed_again_after_its_entry_expired(jms, pause, parked):
+    worker = Worker(history="sqlite:history.db")
+    worker.trigger("orders", id_from="body.id", history_ttl=60)(lambda: 1 / 0)
+    jms.run(worker)
+    jms.send("orders", {"id": 17})
+    [older] = jms.dead_letters
+    jms.clock.advance(pause)
+    jms.send("orders", {"id": 17} if pause else older)
+    assert len(jms.dead_letters) == 2
+    jms.send("orders", older)
+    assert [message.reason for message in jms.in_doubt] == parked
