@@ -34,6 +34,9 @@ EXAMPLES = {
     "run_after_data_loss_is_in_doubt": Cell(history="cautious", delivery_count=2, in_doubt="run"),
     "run_without_history_is_in_doubt": Cell(history="none", delivery_count=2, in_doubt="run"),
     "run_during_outage_replaces_earlier_entry": Cell(history="unavailable", entry="retrying", history_unavailable="run"),
+    "run_during_outage_is_recorded_beside_its_outbox": Cell(
+        history="unavailable", history_unavailable="run", form="shared_transaction"
+    ),
     "bypassed_dead_letter_is_parked": Cell(entry="requeued", delivery_count=2, non_persistent="bypass", persistent=False),
     "resolvers_duplicate_is_answered": Cell(entry="abandoned", resolver="duplicate", on_duplicate=True),
 }
