@@ -27,7 +27,8 @@ from tests.support.waiting import wait_until
 SEGMENTATION_ALLOWED, SEGMENT, LAST_SEGMENT = 1, 2, 4
 GROUP = b"A".ljust(24, b"\0")
 NO, YES, DISABLED = range(3)
-TOKEN_URL = URL.replace("app@", ":@") + "&insecure_plain=yes"
+CLEAR_URL = URL + "&insecure_plain=yes"
+TOKEN_URL = CLEAR_URL.replace("app@", ":@")
 
 
 def put_segments():
@@ -84,7 +85,8 @@ def test_program_that_reads_the_mqmd_gets_the_segments(session):
 
 
 @pytest.mark.parametrize(
-    ("url", "password"), [(URL.replace("app@", ":jwt@"), None), (URL.replace("app@", ""), "jwt"), (TOKEN_URL, lambda: "jwt")]
+    ("url", "password"),
+    [(CLEAR_URL.replace("app@", ":jwt@"), None), (CLEAR_URL.replace("app@", ""), "jwt"), (TOKEN_URL, lambda: "jwt")],
 )
 def test_token_is_a_password_without_a_user(manager, url, password):
     manager.token = "jwt"
