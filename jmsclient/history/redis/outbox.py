@@ -22,13 +22,15 @@ from jmsclient.history.outbox import (
 from jmsclient.history.redis.encoding import PREFIX, escaped, namespaces_of
 
 _SCRIPT = Path(__file__).with_name("outbox.lua").read_text(encoding="utf-8")
+_REPAIRS = frozenset(("cancel", "resolve", "rewrite", "delete_held"))
+"""The operations that need a confirmation. If a failover undoes one of the relay's, a message is only sent again."""
 
 
 class RedisOutbox(OutboxStore):
     """An `OutboxStore` in Redis.
 
     `evaluate(script, key, *arguments)` runs a script on the key's server, and `scan(pattern)` lists keys on all servers.
-    `existing(keys)` returns those of the keys that exist.
+    `evaluate_confirmed` also waits as `confirm` requires. `existing(keys)` returns those of the keys that exist.
     """
 
     supports_delays = True
@@ -37,12 +39,14 @@ class RedisOutbox(OutboxStore):
         self,
         namespace: str,
         evaluate: Callable[..., Any],
+        evaluate_confirmed: Callable[..., Any],
         scan: Callable[[str], Iterable[bytes]],
         existing: Callable[[Collection[str]], list[str]],
     ) -> None:
         self._namespace = namespace
         self._prefix = f"{PREFIX}:outbox:{{{escaped(namespace)}:"
         self._evaluate = evaluate
+        self._evaluate_confirmed = evaluate_confirmed
         self._scan = scan
         self._existing = existing
 
@@ -140,7 +144,8 @@ class RedisOutbox(OutboxStore):
         return namespaces_of(key for key in self._scan(prefix + "*") if key.endswith((b"}", b"}:delayed")))
 
     def _run(self, operation: str, queue: OutboxQueue, *arguments: object) -> Any:
-        return self._evaluate(_SCRIPT, self._key(queue.trigger), operation, escaped(queue.destination), *arguments)
+        evaluate = self._evaluate_confirmed if operation in _REPAIRS else self._evaluate
+        return evaluate(_SCRIPT, self._key(queue.trigger), operation, escaped(queue.destination), *arguments)
 
     def _key(self, trigger: str) -> str:
         return f"{self._prefix}{escaped(trigger)}}}"

@@ -10,6 +10,8 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import State, open_history
+from jmsclient.history.commands import Complete, DelayedOutgoing, Outgoing
+from jmsclient.history.outbox import EnvelopeSearch, OutboxQueue, RefusedMessage
 from jmsclient.history.redis.durability import WriteConfirmation
 from jmsclient.history.redis.url import ConfirmPolicy
 from tests.support.servers.redis import RedisServer, retry_until
@@ -35,6 +37,25 @@ def test_confirmed_write_is_stored_on_replica(pair: tuple[RedisServer, RedisServ
         claim = history.claim(TRIGGER, "1")
         history.complete(TRIGGER, "1", token=claim.token)
     assert len([key for key in replica.execute("KEYS", "*") if b"entry" in key]) == 1
+
+
+@pytest.mark.rule("TR-51")
+def test_outbox_repairs_need_a_confirmation(start_redis: Start) -> None:
+    url, queue = start_redis().url, OutboxQueue(TRIGGER, "queue:///reminders")
+    with open_history(url) as history:
+        reminder = DelayedOutgoing.of(Outgoing(queue.destination, "k", b"reminder"), time.time() + 3600)
+        history.exchange([Complete(trigger=TRIGGER, id="1", token="t", outgoing=[reminder])])
+    with open_history(f"{url}?confirm=replicas(1)", operation_timeout=1) as history:
+        outbox = history.outbox
+        assert len(outbox.delayed(TRIGGER, 10)) == 1
+        for repair in (
+            lambda: outbox.cancel(EnvelopeSearch(b"reminder", bool)),
+            lambda: outbox.resolve(RefusedMessage(queue, 1, "k", b"", "refused"), retry=False),
+            lambda: outbox.rewrite(queue, {1: b"new"}),
+            lambda: outbox.delete_held(queue, [1]),
+        ):
+            with pytest.raises(HistoryUnavailableError, match=r"0 of 1 replicas confirmed.*may have worked"):
+                repair()
 
 
 @pytest.mark.rule("TR-51")
