@@ -112,7 +112,7 @@ def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
     assert list_dead_letters(failed, "--reason", "ValueError") == list_dead_letters(failed, "--before", "1h") == []
     assert list_dead_letters(failed, "--since", "1h", "--reason", "handler_failed") == [first, second, third]
     body = json.loads(failed("dead-letters", "show", second["id"], "--url", STORE, "--format", "json").stdout)["body"]
-    assert failed("dead-letters", "retry", second["id"], "--to", "aside", "--url", STORE).returncode == 0
+    assert failed("dead-letters", "retry", second["id"], "--to", "aside", "--yes", "--url", STORE).returncode == 0
     assert failed("browse", "aside", "--url", STORE).stdout == f"{body}\n"
     assert failed("dead-letters", "drop", "--since", "1h", "--limit", "1", "--yes", "--url", STORE).returncode == 0
     assert list_dead_letters(failed) == [third]
@@ -158,7 +158,7 @@ def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) 
 
 def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "DLQ", "by hand", "--url", STORE).returncode == 0
-    result = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
+    result = jmsclient("dead-letters", "retry", list_dead_letters(jmsclient)[0]["id"], "--url", STORE)
     assert (result.returncode, result.stdout) == (1, "")
     assert "give --to" in result.stderr
     assert [letter["from"] for letter in list_dead_letters(jmsclient)] == [None]
@@ -241,8 +241,9 @@ def test_commands_find_the_triggers_own_error_destinations(jmsclient: CommandLin
     """The stopped worker left one name in its history, and the settings give another."""
     own = APP.format(url=STORE, bug=True).replace("concurrency=2", 'error_destination="orders.failed"')
     jmsclient.write("app.py", own)
-    for queue, body in (("orders", "bad 1"), ("orders", "bad 2"), ("DLQ", "shared"), ("mails.failed", "mail")):
+    for queue, body in (("orders", "bad 1"), ("orders", "bad 2"), ("mails.failed", "mail")):
         assert jmsclient("send", queue, body, "--url", STORE).returncode == 0
+    assert jmsclient("send", "DLQ", "shared", "--property", "JMS_jmsclient_service=default", "--url", STORE).returncode == 0
     worker = jmsclient.start("run", "app:worker", "--log-level", "error")
     worker.wait_for("began", 2)
     worker.signal(signal.SIGTERM)

@@ -16,6 +16,6 @@ def test_line_ends_survive_the_editor(tmp_path, monkeypatch, body, appended):
     monkeypatch.setenv("VISUAL", f"sh {editor}")
     with jmsclient.connect(url) as connection:
         connection.send("failed", body)
-    assert main(["dead-letters", "retry", "--all", "--edit", "--queue", "failed", "--to", "results", "--url", url]) == 0
+    assert main(["dead-letters", "retry", "--all", "--edit", "--queue", "failed", "--to", "results", "--yes", "--url", url]) == 0
     with jmsclient.connect(url) as connection:
         assert [message.text for message in connection.create_session().create_browser("results")] == [body.replace("?", "!")]

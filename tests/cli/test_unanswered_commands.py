@@ -1,6 +1,8 @@
 """A command does not take a silent broker, a lost connection or an unreachable history for an empty result."""
 
 import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -11,13 +13,14 @@ from jmsclient.cli.repair_tally import RepairTally
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.jms.connection import core_of
 from jmsclient.jms.consumer import consumer_core
-from jmsclient.message.dead_letter import ORIGINAL_DESTINATION
+from jmsclient.message.dead_letter import ORIGINAL_DESTINATION, SERVICE
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry
 from jmsclient.operations.trace import Trace
+from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from tests.support.amqp.peer import FLOW, Peer, record_credit
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +31,7 @@ def keep_signal_handlers(monkeypatch):
 @pytest.fixture
 def store(tmp_path):
     with connect(url := f"embedded:?store={tmp_path / 'store.db'}") as connection:
-        connection.send("DLQ", "tea", properties={ORIGINAL_DESTINATION: "queue:///orders", "uuid": "17"})
+        connection.send("DLQ", "tea", properties={ORIGINAL_DESTINATION: "queue:///orders", SERVICE: "default", "uuid": "17"})
     return url
 
 
@@ -62,6 +65,32 @@ def test_receiving_all_fails_if_the_broker_never_confirms_the_end(capsys):
         peer.on[FLOW] = record_credit
         assert main(["receive", "orders", "--all", "--request-timeout", "1.2", "--url", peer.url]) == 1
     assert "more messages may be waiting" in capsys.readouterr().err
+
+
+def test_receive_fails_if_the_loss_of_its_acknowledgement_is_not_yet_reported(monkeypatch, capsys):
+    def hold_report(event):
+        if event.name == "link_lost":
+            is_lost.set()
+            is_checked.wait(TIMEOUT)
+
+    def lose_connection(line):
+        losing.submit(backend.lose_link)
+        assert is_lost.wait(TIMEOUT)
+
+    def check(intake, arrival):
+        try:
+            return has_lost(intake, arrival)
+        finally:
+            is_checked.set()
+
+    is_lost, is_checked, has_lost = threading.Event(), threading.Event(), Intake.has_lost
+    monkeypatch.setattr("jmsclient.cli.receive.write_line", lose_connection)
+    monkeypatch.setattr(Intake, "has_lost", check)
+    with ScriptedBackend() as backend, ThreadPoolExecutor(1) as losing, ExitStack() as stack:
+        stack.callback(events.subscribe(hold_report))
+        backend.deliver("queue:///orders", "tea")
+        assert main(["receive", "orders", "--timeout", "30", "--url", f"failover:({backend.url})"]) == 1
+    assert "may be delivered again" in capsys.readouterr().err
 
 
 def test_receive_that_times_out_during_an_outage_names_it(monkeypatch, capsys):

@@ -134,7 +134,7 @@ def test_cli_commands_work_with_multiple_worker_processes(shop):
     worker = shop.start_worker(*HISTORY, "--workers", "2")
     shop.wait_for(lambda: "ValueError" in shop.cli("dead-letters", "list", *failed))
     (shop.folder / "fixed").touch()
-    shop.cli("dead-letters", "retry", "--all", *failed)
+    shop.cli("dead-letters", "retry", "--all", "--namespace", "shop", *failed)
     shop.wait_for(lambda: shop.done() == ["bad"])
     shop.stop(worker, signal.SIGTERM)
 

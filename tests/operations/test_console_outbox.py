@@ -68,7 +68,9 @@ def test_refused_messages_are_inspected_and_repaired_with_a_token(open_shop):
     for act, to in (("retry", ""), ("retry", 7), ("retry", "http://x"), ("drop", "billing")):
         assert shop.http("api/act", BEARER, json.dumps({"act": act, "on": [first], "to": to})).status == 400
 
-    assert shop.act("retry", first, to="billing")["text"] == "invoice-0: requeued for billing."
+    unconfirmed = shop.act("retry", first, to="billing")
+    assert (unconfirmed["missing"], unconfirmed["count"], unconfirmed["whole"]) == ("billing", 0, False)
+    assert shop.act("retry", first, to="billing", yes=True)["text"] == "invoice-0: requeued for billing."
     assert shop.act("retry", second)["whole"]
     assert shop.act("drop", second, third)["text"].startswith("invoice-2: dropped. 1 refused: it was already handled")
     assert waiting_destinations(shop) == ["queue:///billing", "queue:///invoices"]
@@ -117,6 +119,7 @@ def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monke
     page.get_by_role("button", name="Retry to…").click()
     page.get_by_label("Destination", exact=True).fill("billing")
     page.keyboard.press("Enter")
+    page.get_by_role("button", name="Use it").click()
     wait_for_text(page, "No messages remain.")
     assert page.get_by_role("button", name="Retry all", exact=True).is_disabled()
     assert waiting_destinations(shop) == ["queue:///billing"] * 110 + ["queue:///invoices"] * 2

@@ -124,6 +124,8 @@ def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visi
     press(page, "Retry to…")
     page.get_by_label("Destination", exact=True).fill("repaired")
     confirm(page, "Retry")
+    page.get_by_role("heading", name="The broker has no queue repaired").wait_for()
+    confirm(page, "Use it")
     wait_for_text(page, "No messages remain.")
     wait_for_updates(page, 2)
     assert page.get_by_role("main").get_by_role("button").all_inner_texts()[:4] == ["Refresh", "Retry all", "Retry to…", "Drop all"]

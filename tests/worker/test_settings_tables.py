@@ -203,7 +203,7 @@ def test_dead_letter_commands_use_the_physical_name(configure, capsys):
     for origin in ("q", "Q.1"):
         assert main(["dead-letters", "list", "--queue", "bad", "--from", origin]) == 0
         assert "KeyError" in capsys.readouterr().out
-    assert main(["dead-letters", "retry", "--queue", "bad", "--from", "q", "--to", "other"]) == 0
+    assert main(["dead-letters", "retry", "--queue", "bad", "--from", "q", "--to", "other", "--yes"]) == 0
     assert main(["browse", "OTHER.1"]) == 0
     assert "hello" in capsys.readouterr().out
 

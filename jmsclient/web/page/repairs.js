@@ -30,7 +30,11 @@ export function repairButtons(state, selection, name, { bulk = false, disabled =
 	const drop = () => performAction({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
 	async function redirect() {
 		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
-		if (to) performAction({ act: "retry", ...selection, to });
+		const action = { act: "retry", ...selection, to };
+		const missing = to && (await performAction(action))?.missing;
+		if (!missing) return;
+		const text = "No consumer may read the messages there, so check the name.";
+		performAction({ ...action, yes: true }, { title: `The broker has no queue ${missing}. Use it anyway?`, yes: "Use it", text });
 	}
 	return h(
 		"div",

@@ -194,7 +194,8 @@ export async function performAction(action, confirmation) {
 			if (await signIn("Your actions are recorded under the name of your token.")) return post("act", action);
 			throw Object.assign(error, { message: "This action requires a token." });
 		});
-		onActionDone(action, response, reason);
+		if (response.missing) showStatus("Nothing was done.");
+		else onActionDone(action, response, reason);
 		return response;
 	} catch (error) {
 		showStatus(

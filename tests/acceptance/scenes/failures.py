@@ -101,7 +101,7 @@ def command_lists_and_requeues_a_dead_letter(stage):
         wait_for_runs(runs, 2)
         listing = stage.cli("dead-letters", "list", "--queue", stage.failed)
         assert "KeyError" in listing, f"the dead letter is not listed: {listing}"
-        stage.cli("dead-letters", "retry", "--all", "--queue", stage.failed)
+        stage.cli("dead-letters", "retry", "--all", "--queue", stage.failed, "--namespace", stage.namespace)
         wait_for_runs(runs, 3)
     expect("runs", runs, ["bad", "good", "bad"])
 

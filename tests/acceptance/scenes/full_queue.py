@@ -64,7 +64,7 @@ def full_queue_only_slows_a_requeue(stage):
     stage.require_browsing(stage.failed)
     with stage.connection.create_session() as session, ThreadPoolExecutor(1) as thread:
         session.create_producer(stage.failed).send_many(map(Message, LINES))
-        requeue = thread.submit(stage.cli, "dead-letters", "retry", "--all", "--queue", stage.failed, "--to", queue)
+        requeue = thread.submit(stage.cli, "dead-letters", "retry", "--all", "--queue", stage.failed, "--to", queue, "--yes")
         expect_lines(stage, queue)
         requeue.result(TIMEOUT)
 

@@ -113,7 +113,7 @@ def test_released_journal_format_is_readable(unpack):
 
 def test_released_dead_letter_can_be_retried_by_reason(unpack):
     unpack("dead-letter")
-    assert main(["dead-letters", "retry", "--reason", "KeyError", "--url", STORE]) == 0
+    assert main(["dead-letters", "retry", "--from", "orders", "--reason", "KeyError", "--url", STORE]) == 0
     worker, handled = Worker(STORE, history=HISTORY), queue.Queue()
 
     @worker.trigger("queue:///orders")
