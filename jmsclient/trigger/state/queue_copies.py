@@ -51,34 +51,24 @@ def _name_in(address: str | None) -> str:
         return ""
 
 
-class AssignedCopy(Content):
-    """One of several identical copies, with the queue that the trigger has assigned to it as its destination.
+class QueueCopy(Content):
+    """A message whose destination header names its first queue, because the broker's header names several queues."""
 
-    Between AMQP clients, ActiveMQ Classic leaves the sender's list of queues in each copy. A delivery therefore stands for the
-    first of these `queues` whose copy is not yet completed or parked, so that the handler runs once for each.
-    """
-
-    def __init__(self, content: Content, queues: Sequence[str]) -> None:
+    def __init__(self, content: Content, queue: str) -> None:
         self._content = content
-        self._queues = queues
+        self._address = Queue(queue).address
         self.message_id = content.message_id
         self.kind = content.kind
-        self.source_queue = Queue(queues[0]).address
+        self.source_queue = content.source_queue
 
-    @classmethod
-    def assign(cls, content: Content, source: str) -> Content:
-        """Return the first copy of a message that names several queues of the wildcard or list `source`, or else `content`."""
+    @staticmethod
+    def restore(content: Content, queue: str) -> Content:
+        """Return a dead letter that was requeued to a wildcard's own queue with `queue` as its destination, or else `content`."""
         address = content.header("destination")
-        if "," not in (sent_to := _name_in(address)) or not address.startswith("queue:"):
-            return content
-        queues = [name for name in listed_names(sent_to) if not names_several(name) and matches_on_classic(source, name)]
-        return cls(content, list(dict.fromkeys(queues))) if queues else content
-
-    def next_copy(self) -> AssignedCopy | None:
-        return AssignedCopy(self._content, self._queues[1:]) if len(self._queues) > 1 else None
+        return QueueCopy(content, queue) if names_several(_name_in(address)) and address.startswith("queue:") else content
 
     def header(self, name: str) -> Any:
-        return self.source_queue if name == "destination" else self._content.header(name)
+        return self._address if name == "destination" else self._content.header(name)
 
     def properties(self) -> Mapping[str, PropertyValue]:
         return self._content.properties()
@@ -94,3 +84,28 @@ class AssignedCopy(Content):
 
     def wire_details(self) -> WireDetails | None:
         return self._content.wire_details()
+
+
+class AssignedCopy(QueueCopy):
+    """One of several identical copies, with the queue that the trigger has assigned to it as its destination.
+
+    Between AMQP clients, ActiveMQ Classic leaves the sender's list of queues in each copy. A delivery therefore stands for the
+    first of these `queues` whose copy is not yet completed or parked, so that the handler runs once for each.
+    """
+
+    def __init__(self, content: Content, queues: Sequence[str]) -> None:
+        super().__init__(content, queues[0])
+        self._queues = queues
+        self.source_queue = self._address
+
+    @classmethod
+    def assign(cls, content: Content, source: str) -> Content:
+        """Return the first copy of a message that names several queues of the wildcard or list `source`, or else `content`."""
+        address = content.header("destination")
+        if "," not in (sent_to := _name_in(address)) or not address.startswith("queue:"):
+            return content
+        queues = [name for name in listed_names(sent_to) if not names_several(name) and matches_on_classic(source, name)]
+        return cls(content, list(dict.fromkeys(queues))) if queues else content
+
+    def next_copy(self) -> AssignedCopy | None:
+        return AssignedCopy(self._content, self._queues[1:]) if len(self._queues) > 1 else None

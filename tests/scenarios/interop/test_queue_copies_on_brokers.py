@@ -24,7 +24,7 @@ def route(order: str, delivery: Delivery):
     calls.append(order)
     if order == "fails twice" and calls.count(order) <= 2:
         raise ValueError(order)
-    delivery.send("out-{name}", f"{{order}} in {{queue}}" if order == "order" else order)
+    delivery.send("out-{name}", f"{{order}} in {{queue}}")
 
 with worker, connect({sender!r}) as connection:
     for order in ("order", "order", "fails twice"):
@@ -44,7 +44,7 @@ def check_copies(jmsclient, broker, *retry_options, **names):
         wait_until(lambda: len(list(session.create_browser(f"failed-{name}"))) == 2, message=worker.text)
         result = jmsclient("dead-letters", "retry", "--all", "--queue", f"failed-{name}", "--url", names["url"], *retry_options)
         assert result.returncode == 0, result.stderr
-        assert [results.receive(TIMEOUT).text for _ in range(2)] == ["fails twice"] * 2
+        assert sorted(results.receive(TIMEOUT).text for _ in range(2)) == ["fails twice in audit", "fails twice in orders"]
         assert results.receive(0.5) is None
 
 

@@ -106,6 +106,17 @@ def test_first_queue_travels_with_a_parked_copy_and_its_dead_letter(shop):
     assert shop.runs == ["orders.b", "orders.b"]
 
 
+@pytest.mark.parametrize("target", [SOURCE, f"orders.b::{SOURCE}"])
+def test_dead_letter_that_returns_to_the_wildcards_own_queue_shows_its_first_queue(shop, target):
+    shop.fails = True
+    with shop.worker():
+        shop.deliver("orders.a")
+        letter = shop.connection.create_session().create_consumer("DLQ").receive(TIMEOUT)
+        shop.fails = False
+        shop.deliver(target, message=letter)
+    assert shop.runs == ["orders.a"]
+
+
 @pytest.mark.rule("TR-78")
 @pytest.mark.parametrize(("queue", "parked"), [("orders.north", 1), ("orders.south", 0)])
 def test_key_may_be_sent_to_another_queue_of_the_wildcard_but_not_to_its_own(shop, queue, parked):
