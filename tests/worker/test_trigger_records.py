@@ -3,10 +3,11 @@
 import time
 from uuid import uuid4
 
+import fakeredis
 import pytest
 
 from jmsclient import AcknowledgeMode, HistoryUnavailableError, Status, Worker, connect
-from jmsclient.history import open_history
+from jmsclient.history import RedisHistory, open_history
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
 from jmsclient.testing import ManualClock
 from jmsclient.worker.trigger_records import LocalNoticeBoard
@@ -69,6 +70,16 @@ def test_first_process_parks_an_older_redelivery_and_runs_the_backlog(shop):
     shop.connection.send("orders", "waiting")
     assert (shop.drain(), shop.runs) == (1, ["waiting"])
     assert [parked.reason for parked in shop.history.in_doubt()] == ["history_lost"]
+
+
+def test_warning_does_not_advise_trust_which_would_leave_the_doubt(shop, events):
+    shop.history = RedisHistory(fakeredis.FakeRedis(), namespace="default")
+    shop.history.trust()
+    shop.redeliver("crashed")
+    shop.drain()
+    (text,) = [event.text for event in events if event.name == "in_doubt"]
+    assert "decide --new" in text
+    assert "history trust" not in text
 
 
 def test_history_in_memory_dead_letters_an_older_redelivery(shop):
