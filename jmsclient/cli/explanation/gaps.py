@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from jmsclient.cli.explanation.fates import Subject
@@ -10,6 +11,15 @@ from jmsclient.trigger.declaration.binding import is_async
 
 ALWAYS = "the broker's own limits, failures and redelivery delays"
 EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
+_FACTORY_OPTION = re.compile(r"[?&](set\.[\w.]+)=")
+
+
+def uncovered_by_url(url: str | None) -> Iterator[str]:
+    """Name what the broker's URL adds to the gaps of every trigger. The values of options are left out, because of passwords."""
+    if (url or "embedded:").lower().startswith("embedded:"):
+        yield EMBEDDED
+    elif options := dict.fromkeys(_FACTORY_OPTION.findall(url or "")):
+        yield f"the URL's {', '.join(options)}, which can change every line above"
 
 
 def uncovered_kind(subject: Subject) -> str | None:
