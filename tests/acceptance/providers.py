@@ -8,7 +8,8 @@ from jmsclient import connect
 from jmsclient.history import open_history
 from tests.acceptance.scenes.addresses import ARTEMIS, ARTEMIS_OVER_AMQP
 from tests.acceptance.scenes.consuming import QPID_JMS_ON_ARTEMIS
-from tests.acceptance.scenes.sending import NO_SCHEDULER
+from tests.acceptance.scenes.refusals import ARTEMIS_CLIENT, CLASSIC
+from tests.acceptance.scenes.sending import DELAY_REFUSED, NO_SCHEDULER
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
 from tests.support.brokers.artemis import STRICT, Artemis
@@ -71,6 +72,8 @@ _AMQP_TO_ARTEMIS = {Artemis.name, ShippedArtemis.name, "strict_amqp"}
 EXCEPTIONS = {
     f"needs {ARTEMIS}": set(PROVIDERS) - {*_AMQP_TO_ARTEMIS, ArtemisCore.name, ArtemisCluster.name, "strict_core"},
     f"needs {ARTEMIS_OVER_AMQP}": set(PROVIDERS) - _AMQP_TO_ARTEMIS,
+    f"needs {ARTEMIS_CLIENT}": set(PROVIDERS) - {ArtemisCore.name, ArtemisCluster.name, "strict_core"},
+    f"needs {CLASSIC}": set(PROVIDERS) - {Classic.name, ShippedClassic.name, ClassicOpenWire.name},
     "needs message groups in a Java client": _WITHOUT_GROUPS,
     **{
         f"needs {description}": [name for name in PROVIDERS if kind not in _SPECIAL_QUEUES.get(name, ())]
@@ -101,7 +104,8 @@ EXCEPTIONS = {
     "needs queue depth": (RabbitMQ.name, Classic.name, ShippedClassic.name),  # neither offers administration over AMQP
     "needs delayed delivery": (BrokerJ.name, *_RABBITMQ, "ibm_mq"),
     "needs a broker that refuses a send to a deleted queue": (ShippedArtemis.name,),  # it creates the queue again
-    NO_SCHEDULER: (ShippedClassic.name, "weblogic"),  # that stand-in is built on Classic
+    DELAY_REFUSED: (ShippedClassic.name,),
+    NO_SCHEDULER: ("weblogic",),  # that stand-in is built on Classic
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue

@@ -43,8 +43,7 @@ def connection(url: str) -> Iterator[jmsclient.Connection]:
 @pytest.fixture
 def peer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Peer]:
     # Tests script every link, so leave out the browser with which a sender checks its queue on Artemis.
-    monkeypatch.setattr(QueueCheck, "prepare_sender", lambda *_: True)
-    monkeypatch.setattr(QueueCheck, "check_sender", lambda *_: None)
+    monkeypatch.setattr(QueueCheck, "attach_sender", lambda _, session, sender, destination, deadline: sender.open(deadline))
     with Peer() as peer:
         peer.product = "apache-activemq-artemis"  # the profile with the most features
         peer.offers = ("DELAYED_DELIVERY", "SHARED-SUBS")

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from jmsclient import ConfigurationError, IllegalStateError, Topic, Worker, WorkerOptions, connect
+from jmsclient import ConfigurationError, IllegalStateError, InvalidSelectorError, Topic, Worker, WorkerOptions, connect
 from jmsclient_amqp.links import header_selectors, subscriptions
 from tests.support.brokers.artemis import STRICT
 from tests.support.waiting import TIMEOUT, wait_until
@@ -65,7 +65,7 @@ def alarms(artemis_url):
 
 
 def warnings(events):
-    return [event.text for event in events if event.name == "header_not_matched"]
+    return [event.text for event in events if event.name == "selector_misread"]
 
 
 @pytest.mark.parametrize(
@@ -102,40 +102,38 @@ def test_two_workers_create_and_resume_one_translated_subscription(alarms, event
     assert (alarms.filters(), warnings(events)) == ([TRANSLATED], [])
 
 
+@pytest.mark.parametrize("settings", [{}, LANES], ids=["one lane", "several lanes"])
 @pytest.mark.parametrize(
-    ("settings", "remedy"),
-    [({}, "keep its name with name="), (LANES, "keep its name with name="), ({"adopt": "shared"}, "Write the selector as")],
-    ids=["one lane", "several lanes", "adopted"],
+    ("selector", "remedy"), [(SELECTOR, TRANSLATED), ("urgent OR NOT region = 'EU'", "NOT (region = 'EU')")], ids=["header", "NOT"]
 )
-def test_untranslated_subscription_keeps_its_backlog_and_warns_at_each_start(alarms, events, settings, remedy):
-    alarms.prepare(SELECTOR)  # as 0.14.0 created it
+def test_misread_subscription_is_refused_and_keeps_its_backlog_for_an_adoption(alarms, events, settings, selector, remedy):
+    alarms.prepare(selector)
     for _ in range(10):
         alarms.publish()
-    with alarms.worker(**settings), alarms.worker(**settings):
+    with pytest.raises(InvalidSelectorError, match="adopt='shared'") as refusal:
+        alarms.worker(selector=selector, **settings).start()
+    assert remedy in str(refusal.value)
+    with alarms.worker(selector=selector, adopt="shared", **settings):
         alarms.expect(*["by property"] * 10)
-    assert alarms.filters() == [SELECTOR]
-    assert [TRANSLATED in text and remedy in text for text in warnings(events)] == [True, True]
+    assert (alarms.filters(), [remedy in text for text in warnings(events)]) == ([selector], [True])
 
 
-@pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])
-def test_second_link_of_a_connection_attaches_with_the_subscriptions_text(alarms, queue_filter):
-    alarms.prepare(queue_filter)
+def test_second_link_of_a_connection_attaches_with_the_subscriptions_text(alarms):
+    alarms.prepare(TRANSLATED)
     alarms.publish()
     first, second = (
         alarms.connection.create_session().create_shared_durable_consumer(alarms.topic, alarms.name, SELECTOR) for _ in range(2)
     )
     first.close()
-    assert second.receive(TIMEOUT).body == ("by header" if queue_filter == TRANSLATED else "by property")
-    assert alarms.filters() == [queue_filter]
+    assert second.receive(TIMEOUT).body == "by header"
+    assert alarms.filters() == [TRANSLATED]
 
 
-@pytest.mark.parametrize("queue_filter", [SELECTOR, TRANSLATED])
-def test_user_who_may_only_consume_opens_a_prepared_queue(artemis, alarms, events, queue_filter):
-    alarms.prepare(queue_filter)
+def test_user_who_may_only_consume_opens_a_prepared_queue(artemis, alarms):
+    alarms.prepare(TRANSLATED)
     alarms.publish()
     with alarms.worker(artemis.as_application(alarms.url)):
-        alarms.expect("by property", *["by header"] * (queue_filter == TRANSLATED))
-    assert len(warnings(events)) == (queue_filter == SELECTOR)
+        alarms.expect("by property", "by header")
 
 
 def test_refused_lookup_does_not_count_as_a_missing_subscription(alarms, monkeypatch):
@@ -150,7 +148,7 @@ def test_refused_lookup_does_not_count_as_a_missing_subscription(alarms, monkeyp
         patch.setattr(subscriptions.SubscriptionLookup, "on_event", refuse)
         with pytest.raises(IllegalStateError, match="the lookup failed"):
             alarms.worker().start()
-    with alarms.worker():
+    with alarms.worker(adopt="shared"):
         alarms.expect("by property")
 
 
@@ -189,32 +187,39 @@ def test_adopted_subscription_is_created_with_its_own_text(alarms, events, adopt
     ("method", "options"),
     [("create_durable_consumer", {}), ("create_durable_consumer", {"no_local": True}), ("create_shared_durable_consumer", {})],
 )
-def test_sessions_durable_subscription_keeps_its_text_and_backlog_and_can_change(alarms, events, method, options):
+def test_sessions_durable_subscription_needs_the_translation_and_keeps_its_backlog(alarms, method, options):
     with connect(alarms.url, client_id=alarms.name) as connection:
         subscribe = getattr(connection.create_session(), method)
-        subscribe(alarms.topic, alarms.name, SELECTOR, **options).close()
+        with pytest.raises(InvalidSelectorError, match=TRANSLATED):
+            subscribe(alarms.topic, alarms.name, SELECTOR, **options)
+        assert alarms.filters() == []
+        subscribe(alarms.topic, alarms.name, TRANSLATED, **options).close()
         alarms.publish()
-        with subscribe(alarms.topic, alarms.name, SELECTOR, **options) as consumer:
-            assert consumer.receive(TIMEOUT).body == "by property"
-        assert len(warnings(events)) == 2
-        subscribe(alarms.topic, alarms.name, "JMSPriority > 7", **options).close()
-    assert alarms.filters()[0].startswith("JMSPriority > 7")
+        with pytest.raises(InvalidSelectorError):
+            subscribe(alarms.topic, alarms.name, "JMSPriority > 7", **options)
+        with subscribe(alarms.topic, alarms.name, TRANSLATED, **options) as consumer:
+            assert consumer.receive(TIMEOUT).body == "by header"
 
 
 def test_second_consumer_of_an_unshared_subscription_is_refused(alarms):
     with connect(alarms.url, client_id=alarms.name) as connection:
         session = connection.create_session()
-        first = session.create_durable_consumer(alarms.topic, alarms.name, SELECTOR)
+        first = session.create_durable_consumer(alarms.topic, alarms.name, TRANSLATED)
         with first, pytest.raises(IllegalStateError, match="has a consumer open"):
             session.create_durable_consumer(alarms.topic, alarms.name, SELECTOR)
 
 
-def test_shared_consumer_and_named_queue_keep_their_text_and_warn(alarms, events):
+def test_shared_consumer_and_named_queue_are_refused_and_the_backlog_stays(alarms):
     alarms.prepare(SELECTOR, alarms.name)
+    alarms.publish()
     session = alarms.connection.create_session()
     queue = Topic(f"{alarms.topic.name}::{alarms.name}")
-    with session.create_consumer(queue, SELECTOR), session.create_shared_consumer(alarms.topic, alarms.name, SELECTOR):
-        assert (alarms.filters(), len(warnings(events))) == ([SELECTOR, SELECTOR], 2)
+    with pytest.raises(InvalidSelectorError, match=TRANSLATED):
+        session.create_shared_consumer(alarms.topic, alarms.name, SELECTOR)
+    with pytest.raises(InvalidSelectorError, match="without a selector"):
+        session.create_consumer(queue, SELECTOR)
+    assert session.create_consumer(queue).receive(TIMEOUT).body == "by property"
+    assert alarms.filters() == [SELECTOR]
 
 
 def test_other_selector_keeps_its_text_and_needs_no_lookup(alarms, events, monkeypatch):
@@ -227,23 +232,13 @@ def test_other_selector_keeps_its_text_and_needs_no_lookup(alarms, events, monke
 @pytest.mark.full
 def test_workers_reconnect_with_each_subscriptions_text(artemis, alarms):
     alarms.prepare(SELECTOR)
-    with alarms.worker(), alarms.worker(subscription=f"{alarms.name}new"):
+    with alarms.worker(adopt="shared"), alarms.worker(subscription=f"{alarms.name}new"):
         artemis.kill()
         artemis.start()
         alarms.publish()
         alarms.expect("by property", "by header", "by property")
     with connect(alarms.url) as alarms.connection:
         assert sorted(alarms.filters()) == [TRANSLATED, SELECTOR]
-
-
-@pytest.mark.parametrize("settings", [{}, LANES], ids=["one lane", "several lanes"])
-def test_subscription_with_a_bare_negation_keeps_its_text_and_backlog(alarms, events, settings):
-    alarms.prepare(selector := "urgent OR NOT region = 'EU'")
-    alarms.publish()
-    with alarms.worker(selector=selector, **settings):
-        alarms.expect("by property")
-    (warning,) = (event.text for event in events if event.name == "selector_misread")
-    assert (alarms.filters(), "NOT (region = 'EU')" in warning) == ([selector], True)
 
 
 def test_administration_selects_by_a_negation_as_jms_does(alarms):

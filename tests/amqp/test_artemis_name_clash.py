@@ -1,5 +1,6 @@
-"""Tests sends to a queue that has the name of a topic, which Artemis would confirm and discard."""
+"""Tests sends to a name that belongs to a topic or to another address's queue, which Artemis would confirm and not deliver."""
 
+import json
 import secrets
 import sqlite3
 from contextlib import closing
@@ -8,7 +9,6 @@ import pytest
 
 from jmsclient import Delivery, InvalidDestinationError, Message, Queue, Topic, Worker, connect
 from jmsclient.outbox import Outbox
-from tests.support import versions
 from tests.support.brokers.artemis import BLIND
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -19,27 +19,45 @@ def stored(connection, queue):
     return connection.create_session().create_consumer(queue).receive(TIMEOUT).body
 
 
-def test_send_to_a_queue_with_a_topics_name_is_refused_or_reaches_a_new_queue(artemis_url):
-    """Artemis 2.54 and later create that queue."""
+def test_send_to_a_topics_bare_name_is_refused_and_creates_no_queue(artemis_url):
     name = "t" + secrets.token_hex(4)
     with connect(artemis_url) as connection, connection.create_session().create_consumer(Topic(name)) as subscriber:
         for _ in range(2):
-            if versions.OLDEST:
-                with pytest.raises(InvalidDestinationError, match="not a queue but a topic"):
-                    connection.send(name, "order")
-            else:
+            with pytest.raises(InvalidDestinationError, match=f"not a queue but a topic.* send to topic:///{name}"):
                 connection.send(name, "order")
         connection.send(Topic(name), "news")
         assert subscriber.receive(TIMEOUT).body == "news"
-        assert versions.OLDEST or stored(connection, name) == "order"
+        assert connection.administration._control.list_all("listQueues", "name", name) == []
 
 
-def test_send_to_a_queue_with_the_name_of_a_topic_without_subscribers_is_stored(artemis_url):
+def test_send_to_the_bare_name_of_a_topic_without_subscribers_is_refused(artemis_url):
     name = "t" + secrets.token_hex(4)
     with connect(artemis_url) as connection:
         connection.administration.create_topic(name)
+        with pytest.raises(InvalidDestinationError, match="not a queue but a topic"):
+            connection.send(name, "order")
+
+
+def create_queue(connection, name, address):
+    definition = {"name": name, "address": address, "routing-type": "ANYCAST", "auto-create-address": True}
+    connection.administration._control.call("broker", "createQueue", json.dumps(definition))
+
+
+@pytest.mark.parametrize("route", ["divert", "queue"])
+def test_bare_name_of_another_addresss_queue_is_refused_until_it_leads_somewhere(artemis_url, route):
+    name = "q" + secrets.token_hex(4)
+    with connect(artemis_url) as connection:
+        create_queue(connection, name, f"{name}.billing")
+        for _ in range(2):
+            with pytest.raises(InvalidDestinationError, match=f"send to '{name}.billing::{name}'"):
+                connection.send(name, "lost")
+        if route == "divert":
+            divert = {"name": f"{name}.divert", "address": name, "forwarding-address": f"{name}.billing"}
+            connection.administration._control.call("broker", "createDivert", json.dumps(divert))
+        else:
+            create_queue(connection, f"{name}.own", name)
         connection.send(name, "order")
-        assert stored(connection, name) == "order"
+        assert stored(connection, f"{name}.billing::{name}" if route == "divert" else f"{name}::{name}.own") == "order"
 
 
 def test_outbox_keeps_a_message_for_a_subscriptions_queue(artemis_url, tmp_path, events):
@@ -80,7 +98,8 @@ def test_reply_to_a_queue_gives_a_topic_of_the_same_name_no_copy(artemis):
 
     with connect(artemis.url) as connection, worker:
         connection.administration.create_topic(name)
-        connection.send(name, "order")  # adds the queue to the address
+        connection.administration._control.call("broker", "updateAddress", name, "ANYCAST,MULTICAST")
+        connection.send(name, "order")
         replies, subscriber = (connection.create_session().create_consumer(kind(name)) for kind in (Queue, Topic))
         connection.send(f"requests.{name}", "tea", reply_to=Queue(name))
         assert [replies.receive(TIMEOUT).text for _ in range(2)] == ["order", "tea"]

@@ -1,4 +1,4 @@
-"""A quorum queue's consumer timeout and length limit on a real RabbitMQ. `.ci/run --full` repeats these tests on version 4.3."""
+"""A quorum queue's consumer timeout and other limits on a real RabbitMQ. `.ci/run --full` repeats these tests on version 4.3."""
 
 import secrets
 import threading
@@ -6,7 +6,9 @@ import time
 
 import pytest
 
-from jmsclient import ResourceAllocationError, SendError, Worker, connect
+from jmsclient import AcknowledgeMode, ResourceAllocationError, SendError, Worker, connect
+from jmsclient.jms.receiving import failure_tracker
+from jmsclient.message.dead_letter import DeadLetterRecord
 from tests.support.amqp.rabbitmq import broker_version, channel_to, depth, publish, texts
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -68,3 +70,30 @@ def test_move_to_a_queue_that_is_already_full_refuses_every_message(rabbitmq42_u
         assert [*result.done, *(message_id for message_id, _ in result.refused)] == sent
         consumer = session.create_consumer(source)
         assert {consumer.receive(TIMEOUT).message_id for _ in result.refused} == set(sent) - set(result.done)
+
+
+@pytest.mark.rule("IF-12")
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
+@pytest.mark.parametrize(("limit", "releases"), [(0, 0), (3, 0), (4, 2), (None, 0)])
+def test_listeners_failing_message_is_dead_lettered_at_the_delivery_limit(rabbitmq4_url, monkeypatch, mode, limit, releases):
+    monkeypatch.setattr(failure_tracker, "INITIAL_REDELIVERY_DELAY", 1e-9)
+    name, calls = "orders" + secrets.token_hex(4), []
+
+    def book(message):
+        calls.append(message)
+        raise ConnectionRefusedError("the database is down")
+
+    with channel_to(rabbitmq4_url) as channel, connect(rabbitmq4_url) as connection:
+        arguments = {"x-queue-type": "quorum"} | ({} if limit is None else {"x-delivery-limit": limit})
+        channel.queue_declare(name, durable=True, arguments=arguments)
+        connection.send(name, name, persistent=False)
+        for _ in range(releases):  # another consumer has used up these deliveries
+            with connection.create_session(AcknowledgeMode.CLIENT) as session:
+                assert session.create_consumer(name).receive(TIMEOUT) is not None
+        with connection.create_session(mode) as session:
+            session.create_consumer(name, listener=book)
+            letters = connection.create_session().create_consumer("DLQ")
+            letter = next(message for message in iter(lambda: letters.receive(TIMEOUT), None) if message.body == name)
+        record = DeadLetterRecord.read(letter.properties)
+        assert (record.original_destination, record.error_type) == (f"queue:///{name}", "ConnectionRefusedError")
+        assert (letter.persistent, len(calls), depth(channel, name)) == (True, (20 if limit is None else limit) + 1 - releases, 0)

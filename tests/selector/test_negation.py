@@ -1,14 +1,14 @@
-"""Brackets are added around each comparison that follows NOT, and nothing else changes."""
+"""The negations that Artemis and Classic misread are reworded, and nothing else changes."""
 
 import pytest
 
-from jmsclient import Queue, Topic
+from jmsclient import InvalidSelectorError, Queue, Topic
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import DeadLetterRecord
-from jmsclient.selector.negation import bracket_negations
+from jmsclient.selector.negation import bracket_negations, reword_negations
 from jmsclient.transport.artemis_queues import check_selectors
 from jmsclient.transport.contract import NotAQueueError, ReceiverSpec
-from jmsclient.transport.negated_selectors import NegatedSelectors
+from jmsclient.transport.misread_selectors import MisreadSelectors
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,23 @@ def test_brackets_enclose_each_negated_comparison(marked):
 
 @pytest.mark.parametrize("selector", ["NOT a % 2 = 1", "NOT a = ", 'NOT "a b" = 1', "NOT XPATH '//a'", ""])
 def test_unknown_text_is_unchanged(selector):
-    assert bracket_negations(selector) == selector
+    assert reword_negations(selector) == selector
+
+
+@pytest.mark.parametrize(
+    ("selector", "expected"),
+    [
+        ("NOT 1 = a", "NOT (a = 1)"),
+        ("NOT (1=a)", "NOT (a = 1)"),
+        ("'EU' <> region AND -1 <> a + 1", "region <> 'EU' AND a + 1 <> -1"),
+        ("NOT (b OR ('=' = a AND NOT (2 = c)))", "NOT (b OR (a = '=' AND NOT (2 = c)))"),
+        ("NOT'x' = a", "NOT(a = 'x')"),
+        ("b BETWEEN 1 AND 2 AND NOT (1 + 1) = (a)", "b BETWEEN 1 AND 2 AND NOT ((a) = (1 + 1))"),
+        *((text, text) for text in ("1 = a AND NOT b", "NOT (1 <> a)", "NOT (1 < a)", "NOT (1 = 1)", "a <> b", "NOT (a = 1)")),
+    ],
+)
+def test_constant_goes_last_if_a_missing_property_would_match(selector, expected):
+    assert reword_negations(selector) == reword_negations(expected) == expected
 
 
 @pytest.mark.parametrize(
@@ -54,10 +70,26 @@ def test_unknown_text_is_unchanged(selector):
         *((Topic("t"), kind, False, True) for kind in ("durable", "shared", "shared_durable")),
     ],
 )
-def test_stored_selector_keeps_its_text_and_warns_once(caplog, destination, kind, is_artemis, is_stored):
-    selectors, spec = NegatedSelectors(), ReceiverSpec(destination=destination, kind=kind, selector="NOT a = 1")
-    texts = {selectors.text_for(spec, is_artemis=is_artemis) for _ in range(2)}
-    assert (texts, caplog.text.count("'NOT (a = 1)'")) == ({"NOT a = 1" if is_stored else "NOT (a = 1)"}, is_stored)
+def test_selector_is_reworded_unless_the_broker_would_store_it(destination, kind, is_artemis, is_stored):
+    spec = ReceiverSpec(destination=destination, kind=kind, selector="NOT a = 1")
+    if is_stored:
+        with pytest.raises(InvalidSelectorError, match=r"Write the selector as 'NOT \(a = 1\)'"):
+            MisreadSelectors().text_for(spec, is_artemis=is_artemis)
+    else:
+        assert MisreadSelectors().text_for(spec, is_artemis=is_artemis) == "NOT (a = 1)"
+
+
+def test_adopted_subscription_keeps_its_text_and_warns_once(caplog):
+    selectors = MisreadSelectors()
+    spec = ReceiverSpec(destination=Topic("t"), kind="durable", name="s", selector="NOT a = 1", is_adopted=True)
+    texts = {selectors.text_for(spec, is_artemis=True) for _ in range(2)}
+    assert (texts, [record.event for record in caplog.records]) == ({"NOT a = 1"}, ["selector_misread"])
+
+
+def test_only_characters_beyond_the_basic_plane_are_refused():
+    MisreadSelectors().check_characters(ReceiverSpec(destination=Queue("q"), selector="a = 'é€茶'"))
+    with pytest.raises(InvalidSelectorError, match="cannot match '🍵'"):
+        MisreadSelectors().check_characters(ReceiverSpec(destination=Queue("q"), selector="a = 'green 🍵'"))
 
 
 def test_requeue_does_not_trust_a_filter_that_artemis_misreads():

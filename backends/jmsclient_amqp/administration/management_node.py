@@ -65,16 +65,20 @@ class ManagementNode(RequestChannel[Request, Response]):
             ConnectionLostError: The connection was lost.
             RequestTimeoutError: The broker did not respond in time.
         """
+        deadline = self.context.clock.deadline(max(request.timeout for request in requests))
+        return [future.wait(deadline, f"a request to {self._address}") for future in self.begin(*requests)]
+
+    def begin(self, *requests: Request) -> list[SignalSafeFuture[Response]]:
+        """Send the requests as `call` does, but return the futures of their responses."""
         context = self.context
         context.check_open()
-        deadline = context.clock.deadline(max(request.timeout for request in requests))
         futures: list[SignalSafeFuture[Response]] = [SignalSafeFuture(context.clock) for _ in requests]
         for future, request in zip(futures, requests, strict=True):
             context.loop.post(self.submit, future, request)
         if context.dead:
             for future in futures:
                 future.fail(context.lost_error())
-        return [future.wait(deadline, f"a request to {self._address}") for future in futures]
+        return futures
 
     def attach(self, session: Session, name: str) -> ChannelLinks:
         responses = session.receiver(name, Source(dynamic=True), Target(name), pre_settled=True)

@@ -15,6 +15,7 @@ from jmsclient.destination import Destination, Topic, display_name, parse_destin
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient.message.wildcards import matches_on_classic
 from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
+from jmsclient.transport.classic_names import has_stomp_prefix, stomp_prefix_error
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
 
@@ -41,6 +42,12 @@ def to_java(context: JvmContext, session: Any, destination: Destination, *, take
             f"{display_name(destination)} is a {type(java_destination).__name__}; give the name of a {destination.scheme}"
         )
     return java_destination
+
+
+def check_spelling(context: JvmContext, session: Any, destination: Destination) -> None:
+    """Raise InvalidDestinationError if a producer or consumer on ActiveMQ Classic uses STOMP's name for its destination."""
+    if has_stomp_prefix(destination) and context.profile.activemq_broker(session) == "classic":
+        raise stomp_prefix_error(destination)
 
 
 def java_reply_to(context: JvmContext, session: Any, address: str, wire: WireDetails | None = None) -> Any:

@@ -49,6 +49,11 @@ class JvmSender(Sender):
         self._destination = destination
         self._name = display_name(destination)
         self._producer = JavaProducer(slot, destination)
+        self._scheduler = slot.context.scheduler
+
+    def check(self, messages: Sequence[PlainContent]) -> None:
+        if self._scheduler is not None and self._scheduler.is_needed(messages):
+            self._scheduler.check()
 
     def close(self, deadline: float | None) -> None:
         slot = self._producer.slot

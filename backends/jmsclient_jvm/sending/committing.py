@@ -38,6 +38,8 @@ class CommittingSender(JvmSender):
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
         messages = list(messages)
+        if self._scheduler is not None and self._scheduler.is_needed(messages):
+            yield from as_steps(self._scheduler.check)
         receipts: list[Receipt] = []
         end = len(messages)
         rejection = attempt = None

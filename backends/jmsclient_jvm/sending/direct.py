@@ -50,6 +50,8 @@ class DirectSender(JvmSender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
+        if self._scheduler is not None and self._scheduler.is_needed(messages):
+            yield from as_steps(self._scheduler.check)
         clock = self._context.clock
         slot = self._producer.slot
         progress = _SendProgress(messages)

@@ -46,6 +46,18 @@ def unknown_outcome_is_parked_until_an_operator_decides(stage, **settings):
     expect("runs and parked messages", (runs, stage.parked()), (["unclear", "clear", "unclear"], []))
 
 
+@also_transacted
+@scene
+def dead_letter_of_a_non_persistent_message_is_persistent(stage, **settings):
+    def book(order: str):
+        raise ValueError(order)
+
+    with stage.worker(book, **settings):
+        stage.send("bad", persistent=False)
+        (letter,) = stage.receive(stage.failed, 1)
+    expect("dead letter and its persistence", (letter.text, letter.persistent), ("bad", True))
+
+
 @scene
 def failed_message_is_redelivered_on_request(stage):
     redelivered = []

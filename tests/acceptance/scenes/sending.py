@@ -11,9 +11,10 @@ from jmsclient.history.commands import Complete
 from jmsclient.outbox import Outbox
 from jmsclient.outbox.records import new_content, to_record
 from tests.acceptance.catalogue import also_transacted, scene, scenes
-from tests.acceptance.stage import TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 DELAY = 2.0
+DELAY_REFUSED = 'a delay is refused, because the scheduler of ActiveMQ Classic is off; set schedulerSupport="true"'
 NO_SCHEDULER = 'a delayed message arrives early, because the scheduler of ActiveMQ Classic is off; set schedulerSupport="true"'
 
 
@@ -209,7 +210,10 @@ def delayed_message_waits(stage):
         try:
             stage.send("reminder", to=stage.output, delivery_delay=DELAY)
         except UnsupportedFeatureError as error:
-            raise NotApplicable("delayed delivery") from error
+            if "schedulerSupport" not in str(error):
+                raise NotApplicable("delayed delivery") from error
+            expect("refused message", consumer.receive(SEVERAL_POLLS), None)
+            return DELAY_REFUSED
         message = consumer.receive(DELAY + TIMEOUT)
         waited = time.monotonic() - sent_at
     expect("delayed message", message and message.text, "reminder")

@@ -110,7 +110,9 @@ def test_without_the_check_of_addresses_a_requeue_still_checks_the_filter(artemi
 def let_worker_dead_letter(url, name, errors, send):
     worker = Worker(url, history=None)
 
-    @worker.trigger(f"topic:///{name}", subscription=f"{name}.billing", selector=BARE_NEGATION, error_destination=errors)
+    @worker.trigger(
+        f"topic:///{name}", subscription=f"{name}.billing", adopt="shared", selector=BARE_NEGATION, error_destination=errors
+    )
     def fail(body: str):
         raise KeyError(body)
 
@@ -120,8 +122,10 @@ def let_worker_dead_letter(url, name, errors, send):
 
 def let_broker_dead_letter(url, name, errors, send):
     with connect(url, client_id=name) as connection:
+        definition = {"name": f"{name}.billing", "address": name, "auto-create-address": True, "filter-string": BARE_NEGATION}
+        connection.administration._control.call("broker", "createQueue", json.dumps(definition | SUBSCRIPTION))
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
-        consumer = session.create_durable_consumer(f"topic:///{name}", "billing", selector=BARE_NEGATION)
+        consumer = session.create_consumer(f"topic:///{name}::{name}.billing")
         return send(lambda: consumer.receive(0.1) and session.rollback())
 
 

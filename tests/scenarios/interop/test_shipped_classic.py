@@ -15,14 +15,44 @@ from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 VIRTUAL_TOPIC = "JMS_jmsclient_virtual_topic"
-WARNINGS = """
-import sys
-from jmsclient import connect, events
-events.subscribe(lambda event: event.name == "delay_unconfirmed" and print(event.name))
-for delay in (0, 3600, 3600):
-    with connect(sys.argv[1]) as connection:
-        connection.send("reminders", "cancel the order", delivery_delay=delay)
-    print("sent")
+DELAYS = """
+import asyncio, sys
+from jmsclient import AcknowledgeMode, Delivery, UnsupportedFeatureError, Worker, aio, connect
+url, queue = sys.argv[1:]
+
+async def send_from_a_task():
+    async with await aio.connect(url) as connection:
+        await connection.send(queue, "early", delivery_delay=3600)
+
+def send_from_a_handler():
+    worker = Worker(url, history=None)
+
+    @worker.trigger(f"{queue}.in", error_destination=f"{queue}.failed")
+    def remind(order: str, delivery: Delivery):
+        delivery.send(queue, "early", delivery_delay=3600)
+
+    with worker:
+        connection.send(f"{queue}.in", "tea")
+        letter = connection.create_session().create_consumer(f"{queue}.failed").receive(60)
+    raise UnsupportedFeatureError(letter.properties["JMS_jmsclient_error_text"])
+
+def send_many(mode, count):
+    connection.create_session(mode).create_producer(queue, delivery_delay=3600).send_many(["early"] * count)
+
+with connect(url, request_timeout=90) as connection:
+    for send in (
+        lambda: connection.send(queue, "early", delivery_delay=3600),
+        lambda: send_many(AcknowledgeMode.AUTO, 3000),
+        lambda: send_many(AcknowledgeMode.TRANSACTED, 2),
+        lambda: asyncio.run(send_from_a_task()),
+        send_from_a_handler,
+    ):
+        try:
+            send()
+        except UnsupportedFeatureError as error:
+            print("refused" if "schedulerSupport" in str(error) else error)
+    connection.send(queue, "now")
+    print(connection.create_session().create_consumer(queue).receive(60).text)
 """
 
 
@@ -65,8 +95,17 @@ def test_subscription_keeps_a_burst(shipped_classic, stomp, name):
         wait_until(lambda: len(handled) == 1200, 4 * TIMEOUT)
 
 
-def test_delay_is_warned_once_per_process(url, tmp_path):
-    assert run_program(tmp_path, WARNINGS, url) == ["sent", "delay_unconfirmed", "sent", "sent"]
+def test_delay_is_refused_on_every_way_to_send(url, name, tmp_path):
+    assert run_program(tmp_path, DELAYS, url, name) == [*["refused"] * 5, "now"]
+
+
+def test_delayed_retry_leaves_the_dead_letter(shipped_classic, name, jmsclient):
+    with connect(shipped_classic.url) as connection:
+        message_id = connection.send(f"{name}.failed", "tea")
+        retry = ("dead-letters", "retry", message_id, "--queue", f"{name}.failed", "--to", name, "--yes")
+        result = jmsclient(*retry, "--delay", "3600", "--url", shipped_classic.url)
+        assert (result.returncode, "schedulerSupport" in result.stdout + result.stderr) == (1, True), result.stderr
+        assert connection.create_session().create_consumer(f"{name}.failed").receive(TIMEOUT).text == "tea"
 
 
 def test_retry_and_outbox_need_no_scheduler(url, tmp_path):
@@ -137,8 +176,8 @@ with worker:
     assert json.loads(stomp.receive()) == {"queue": queue, "topic": "VirtualTopic.build.tag"}
 
 
-def run_program(folder, program, url):
+def run_program(folder, program, *arguments):
     """Run a program in a process of its own, which has neither started Java nor warned yet, and return the lines that it prints."""
-    done = run_python("-c", program, url, folder=folder, environment=environment())
+    done = run_python("-c", program, *arguments, folder=folder, environment=environment())
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()

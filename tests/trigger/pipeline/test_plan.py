@@ -52,11 +52,15 @@ def test_window_fits_the_receivers_limit() -> None:
         plans(limited, concurrency=9)
 
 
-@pytest.mark.parametrize(("selectors", "ignores", "is_passed"), [(False, True, False), (True, True, True), (False, False, True)])
-def test_trigger_warns_of_a_selector_that_the_broker_would_ignore(caplog, selectors, ignores, is_passed):
+def test_trigger_never_drops_its_selector():
     trigger = Declaration(name="book", destination=Queue("orders"), function=lambda body: None, selector="urgent")
-    spec = receiver_spec(trigger, replace(JMS, selectors=selectors, ignores_selectors=ignores))
-    assert (spec.selector == "urgent", "ignores selectors" not in caplog.text) == (is_passed, is_passed)
+    assert receiver_spec(trigger, replace(JMS, selectors=False, ignores_selectors=True)).selector == "urgent"
+
+
+def test_trigger_refuses_a_broker_that_acknowledges_before_it_delivers():
+    trigger = Declaration(name="book", destination=Queue("orders"), function=lambda body: None)
+    with pytest.raises(ConfigurationError, match=r"set\.preAcknowledge=false"):
+        receiver_spec(trigger, replace(JMS, pre_acknowledges=True))
 
 
 @pytest.mark.parametrize(("flag", "concurrency"), [("no", 4), ("yes", 1)])

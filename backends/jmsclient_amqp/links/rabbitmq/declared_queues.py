@@ -42,6 +42,7 @@ RabbitMQ 4.3 refuses transient queues, so the queue is durable. The expiry remov
 """
 TOPIC_ARGUMENT: Final = "jmsclient-topic"
 """The queue argument that records the topic of a durable subscription, because a client cannot list a queue's bindings."""
+_DEFAULT_DELIVERY_LIMIT: Final = 20
 _ALARM_INTERVAL: Final = 0.5
 _CONSUMER_EXIT_TIMEOUT: Final = 2.0
 """Seconds to wait for the broker to remove a subscription's consumer that was just closed or lost its connection."""
@@ -381,6 +382,11 @@ def _may_drop(queue: Mapping[str, Any]) -> bool:
     return queue.get("type") == "quorum" and "x-dead-letter-exchange" not in arguments and arguments.get("x-delivery-limit") != -1
 
 
+def _delivery_limit(arguments: Mapping[str, Any]) -> int | None:
+    limit: int = arguments.get("x-delivery-limit", _DEFAULT_DELIVERY_LIMIT)
+    return limit if limit >= 0 else None
+
+
 def _source_queue(queue: Mapping[str, Any]) -> SourceQueue:
     arguments = queue.get("arguments", {})
     dead_letter_key = arguments.get("x-dead-letter-routing-key") if arguments.get("x-dead-letter-exchange") == "" else None
@@ -390,5 +396,6 @@ def _source_queue(queue: Mapping[str, Any]) -> SourceQueue:
         type=str(queue.get("type")),
         dead_letters=Queue(str(dead_letter_key or DEAD_LETTER_QUEUE)),
         may_drop_released=_may_drop(queue) and bool(queue.get("message_count")),
+        drops_after=_delivery_limit(arguments) if _may_drop(queue) else None,
         hold_limit=timeout / 1000 if isinstance(timeout, int) else None,
     )
