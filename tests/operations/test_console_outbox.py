@@ -103,6 +103,7 @@ def test_overview_reports_the_progress_of_an_action(shop, monkeypatch):
 @pytest.mark.real
 def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monkeypatch):
     monkeypatch.setattr("jmsclient.operations.console.problems.MAX_OUTBOX_AGE", 0.0)
+    monkeypatch.setattr("jmsclient.operations.console.outbox.is_stranded", lambda *_: False)  # a relay would send them
     store_refused(shop, 111, waiting=2)
     assert shop.wait_for_problem("Outbox messages have waited")["level"] == "look"
     page = visit(shop.address)
