@@ -7,7 +7,8 @@ import fakeredis
 import pytest
 
 from jmsclient import AcknowledgeMode, HistoryUnavailableError, Status, Worker, connect
-from jmsclient.history import RedisHistory, open_history
+from jmsclient.history import RedisHistory, State, open_history
+from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
 from jmsclient.testing import ManualClock
 from jmsclient.worker.trigger_records import LocalNoticeBoard
@@ -158,6 +159,30 @@ def test_replica_that_outlives_a_kill_prevents_the_doubt(shop):
         wait_until(lambda: len(shop.recorded_runs()) == 1)
     shop.redeliver("buffered")
     assert (shop.drain(**SHORT), shop.runs) == (0, ["buffered"])
+
+
+@pytest.mark.rule("TR-42")
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_running_entry_outlives_a_downtime_because_the_redelivery_may_be_unmarked(shop, is_renewed):
+    clock = ManualClock()
+    shop.history, states = MemoryHistory(namespace="default", clock=clock), []
+
+    def entry():
+        return shop.history.lookup(TRIGGER, "17", source="uuid")
+
+    def book(order: str) -> None:
+        if is_renewed:
+            clock.advance(0.05)
+            wait_until(lambda: entry().updated < 0.01)
+        clock.advance(7 * 86400)
+        states.append(entry().state)
+
+    shop.book = book
+    shop.connection.send("orders", "tea", properties={"uuid": "17"})
+    shop.drain(lease=0.1 if is_renewed else 300)
+    assert states == [State.PROCESSING]
+    clock.advance(86401)
+    assert entry() is None
 
 
 def refuse(*_):

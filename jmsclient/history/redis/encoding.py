@@ -176,6 +176,7 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
                 int(command.undeterred),
                 int(command.brief),
                 _encode_optional(command.failed_run),
+                milliseconds(command.entry_ttl),
             )
         case Complete():
             return (command.outcome,) if command.body_hash is None else (command.outcome, command.body_hash)

@@ -338,6 +338,17 @@ class EntryChecks:
         assert history.claim(TRIGGER, "1", token="b").entry is None
 
     @rule("TR-42")
+    def test_running_entry_outlives_history_ttl_until_it_is_completed(self, history: DocumentHistory) -> None:
+        def claim(id_: str, token: str) -> Claim:
+            return Claim(trigger=TRIGGER, id=id_, token=token, lease=0.0, take_over=True, history_ttl=0.05, running_ttl=600.0)
+
+        for id_, token in [("first", "a"), ("repeated", "a"), ("repeated", "a"), ("taken", "a"), ("taken", "b"), ("done", "a")]:
+            assert history.exchange([claim(id_, token)])[0].done
+        history.complete(TRIGGER, "done", token="a", history_ttl=0.05)
+        time.sleep(0.15)
+        assert [state(history, id_) for id_ in ("first", "repeated", "taken", "done")] == [State.PROCESSING] * 3 + [None]
+
+    @rule("TR-42")
     def test_each_write_restarts_history_ttl(self, history: DocumentHistory) -> None:
         for attempt in range(20):
             first, second = f"{attempt}-1", f"{attempt}-2"

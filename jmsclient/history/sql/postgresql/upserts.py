@@ -125,7 +125,7 @@ def escape(text: str) -> str:
 def _shared_values(command: Command) -> tuple[Any, ...] | None:
     """Return the upsert's values for `command`, except its id, token and body hash, or None if it cannot perform it."""
     if isinstance(command, Claim) and not command.decided:
-        return command.trigger, command.source, "processing", command.lease, command.history_ttl, None, command.owner
+        return command.trigger, command.source, "processing", command.lease, command.entry_ttl, None, command.owner
     if isinstance(command, Complete) and command.outcome != "joined" and command.body_hash is None:
         return command.trigger, command.source, "completed", 0.0, command.history_ttl, command.outcome, None
     return None

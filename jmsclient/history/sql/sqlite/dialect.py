@@ -57,7 +57,7 @@ class SqliteDialect(Dialect[Driver]):
     def claim_new(self, driver: Driver, key: Key, claim: Claim, now: float) -> Reply | None:
         fencing_token = int(now * 1_000_000)
         lease_until = None if claim.lease is None else now + claim.lease
-        values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
+        values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.entry_ttl)
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if driver.execute(_CLAIM, values).count else None
 
     def complete_own(self, driver: Driver, key: Key, completion: Complete, now: float) -> bool:
