@@ -20,7 +20,8 @@ ORIGINAL_USER: Final = "JMS_jmsclient_user_id"
 FIELD_PROPERTIES: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
 """The JMS properties that AMQP carries outside the application-properties section."""
 _BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
-_HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
+_BASIC_DELIVERY_MODE: Final = "x-basic-delivery-mode"
+_HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, _BASIC_DELIVERY_MODE, "x-basic-priority")
 """The annotations that duplicate a JMS header or add a detail to it, such as the type of a destination."""
 _STRING_CODES: Final = (0xA1, 0xB1)
 _MESSAGE_ID = 0
@@ -65,6 +66,12 @@ class MessageCopy:
         del self._header[2:]
         if self._fields[_MESSAGE_ID] == NULL:
             self._fields[_MESSAGE_ID] = fallback_id
+
+    def set_durable(self, *, is_durable: bool) -> None:
+        """Set the header's durable flag, unless it has that value already."""
+        if any(read_each(self._header[:1])) != is_durable:
+            self._header[:1] = [encode_simple(is_durable)]
+            self.remove_annotation(_BASIC_DELIVERY_MODE)
 
     def annotate(self, name: str, value: bytes, *, only_if_present: bool = False) -> None:
         """Set an annotation to an encoded value."""
