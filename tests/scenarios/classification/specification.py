@@ -228,7 +228,7 @@ def expect_requeues(cell: Cell, first: Outcome) -> dict[str, Outcome]:
     """Return the outcomes of requeuing one dead letter twice."""
     if first.reason == "id_reused":
         return {"requeue": NEW, "second requeue": duplicate(cell)}
-    requeued = after(cell, first)
+    requeued = after(cell, first)._replace(persistent=True)  # like every dead letter
     # A dead letter overrides an abandoned run only if its worker saw that the run was abandoned.
     if requeued.entry == "abandoned" and first.reason != "in_progress" and not cell.continues_in_outage:
         requeued = requeued._replace(entry="requeued")
