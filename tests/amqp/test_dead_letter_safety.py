@@ -63,7 +63,7 @@ def test_retry_requeues_once_or_keeps_the_dead_letter(request, name, broker, sou
         ("tester", {"filter-string": "x IS NULL"}, "{address}::{queue}", True),
         ("tester", {"purge-on-no-consumers": True}, "{address}", False),
         ("visitor", {"routing-type": "MULTICAST"}, "{address}::{queue}", False),
-        ("visitor", {"routing-type": "MULTICAST"}, "{address}", not versions.OLDEST),  # a new queue takes it
+        ("visitor", {"routing-type": "MULTICAST"}, "{address}", False),
         ("visitor", {}, "{address}::{queue}", True),
         ("clerk", {}, "{address}", True),
     ],
@@ -77,8 +77,7 @@ def test_retry_on_artemis_succeeds_only_if_target_routes_to_a_queue(artemis_url,
     url, target = artemis_url.replace("tester", user), target.format(address=address, queue=queue)
     result = CliRunner().invoke(retry, ["--all", "--url", url, "--queue", name, "--to", target], standalone_mode=False)
     assert result.return_value == (0 if requeued else 1)
-    holder = address if target == address and "routing-type" in settings else f"{address}::{queue}"
-    assert receive_all(artemis_url, holder if requeued else name) == ["order"]
+    assert receive_all(artemis_url, f"{address}::{queue}" if requeued else name) == ["order"]
 
 
 def test_retry_to_topic_publishes_and_keeps_dead_letter(artemis_url, name):

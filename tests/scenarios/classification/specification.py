@@ -230,7 +230,8 @@ def expect_requeues(cell: Cell, first: Outcome) -> dict[str, Outcome]:
         return {"requeue": NEW, "second requeue": duplicate(cell)}
     requeued = after(cell, first)._replace(persistent=True)  # like every dead letter
     # A dead letter overrides an abandoned run only if its worker saw that the run was abandoned.
-    if requeued.entry == "abandoned" and first.reason != "in_progress" and not cell.continues_in_outage:
+    has_read_entry = not (cell.continues_in_outage or cell.skips_history)
+    if requeued.entry == "abandoned" and first.reason != "in_progress" and has_read_entry:
         requeued = requeued._replace(entry="requeued")
     outcome = expect(requeued)
     return {"requeue": outcome, "second requeue": expect(after(requeued, outcome))}
