@@ -76,6 +76,16 @@ def test_first_name_is_refused_after_a_release_without_records(history):
     start("book")
 
 
+def test_two_names_that_a_release_without_records_has_run_both_keep_starting(history):
+    """Workers on separate brokers may have a trigger each for a queue of the same name."""
+    for site in ("north", "south"):
+        history.complete(site, "17", token="a")
+    for site in ("north", "south", "north", "south"):
+        start(site)
+    with pytest.raises(ConfigurationError, match="give this worker its own name"):
+        start("west")
+
+
 @pytest.mark.parametrize(
     ("names", "settings"), [(["book", "enter"], {}), (["enter"], {"selector": "a = 1"}), (["enter"], {"source": "payments"})]
 )
