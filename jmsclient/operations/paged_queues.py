@@ -20,6 +20,7 @@ from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.operations.browse import physical_browser, properties_of, valid_timestamp
 from jmsclient.system.shell import command_line
 from jmsclient.transport.administration import DestinationStatistics
+from jmsclient.transport.classic_names import is_classic
 from jmsclient.transport.origin import was_moved
 
 DEFAULT_READ_BYTES: Final = 20_000_000
@@ -27,10 +28,10 @@ DEFAULT_READ_BYTES: Final = 20_000_000
 
 
 def may_page(connection: Connection) -> bool:
-    """Return whether the broker is Artemis. Its Java client reports the same name as Classic's, which has a browse limit."""
+    """Return whether the broker is Artemis. Its Java client reports the same name as Classic's."""
     name = connection.metadata.provider_name.lower()
     capabilities = connection.capabilities
-    return capabilities.browse and ("artemis" in name or (name == "activemq" and capabilities.browse_limit is None))
+    return capabilities.browse and ("artemis" in name or (name == "activemq" and not is_classic(name, capabilities)))
 
 
 def paging_advice(queue: Destination) -> str:

@@ -1,4 +1,4 @@
-"""Refuses STOMP's spelling of a destination on ActiveMQ Classic, which would create an empty destination of that whole name."""
+"""Recognises ActiveMQ Classic, and refuses STOMP's spelling of a destination, which would create an empty one of that name."""
 
 from __future__ import annotations
 
@@ -6,8 +6,14 @@ from typing import Final
 
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import InvalidDestinationError
+from jmsclient.transport.capabilities import Capabilities
 
 _SPELLINGS: Final = {"/queue/": "", "/topic/": "topic:///"}
+
+
+def is_classic(product: str, capabilities: Capabilities) -> bool:
+    """Return whether a broker is Classic. Artemis's Java client reports the same product, but has no browse limit."""
+    return product.lower().startswith("activemq") and capabilities.browse_limit is not None
 
 
 def has_stomp_prefix(destination: Destination) -> bool:

@@ -56,6 +56,8 @@ class TriggerContext:
     stop_flags: StopFlags
     record: TriggerRecord | None = None
     """What the history has recorded about the trigger. A worker provides it for each trigger with a history."""
+    expands_lists: bool = False
+    """Whether the broker copies a message for `a,b` to both queues. On other brokers, that is the name of one queue."""
 
     @property
     def discards_at_stop(self) -> bool:
@@ -77,6 +79,7 @@ class TriggerContext:
         shared_calls: SharedHistoryCalls | None = None,
         log_throttle: LogThrottle | None = None,
         record: TriggerRecord | None = None,
+        expands_lists: bool = False,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
         return cls(
@@ -92,4 +95,5 @@ class TriggerContext:
             log=MessageLog(declaration, clock, log_throttle),
             stop_flags=StopFlags(),
             record=record,
+            expands_lists=expands_lists,
         )

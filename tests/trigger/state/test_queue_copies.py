@@ -7,6 +7,7 @@ import pytest
 from jmsclient import Delivery, Message, Queue, Status, Worker, connect
 from jmsclient.history import open_history
 from jmsclient.message import PlainContent
+from jmsclient.message.dead_letter import FIRST_QUEUE, TRIGGER
 from jmsclient.message.envelope import EnvelopeContent
 from jmsclient.message.wildcards import names_several
 from jmsclient.trigger.execution.dead_letters import dead_letter_id
@@ -44,6 +45,7 @@ def shop(tmp_path, monkeypatch):
             return Queue(queue).address if name == "destination" and queue else original(content, name)
 
         monkeypatch.setattr(kind, "header", header)
+    monkeypatch.setattr("jmsclient.trigger.lane.is_classic", lambda *_: True)
     url = f"embedded:{uuid4().hex}"
     with connect(url) as connection, open_history(f"sqlite:{tmp_path}/history.db", namespace="default") as history:
         yield Shop(connection, url, history)
@@ -127,3 +129,42 @@ def test_key_may_be_sent_to_another_queue_of_the_wildcard_but_not_to_its_own(sho
     with shop.worker() as worker:
         shop.deliver("orders.north")
         assert worker.triggers["route"].counters["parked"] == parked
+
+
+def test_comma_is_part_of_one_queues_name_on_other_brokers(jms):
+    runs = []
+    worker = Worker(history="sqlite:history.db")
+
+    @worker.trigger("orders,eu")
+    def book(message: Message):
+        runs.append(message.destination.name)
+
+    jms.run(worker)
+    for _ in range(2):
+        jms.send("orders,eu", "order", properties={"uuid": "17"})
+    jms.settled()
+    assert runs == ["orders,eu"]
+
+
+@pytest.mark.rule("TR-78")
+@pytest.mark.parametrize("queue", ["orders,eu", "orders.*"])
+def test_put_back_is_parked_if_the_broker_takes_the_name_for_one_queue(jms, queue):
+    worker = Worker(history="sqlite:history.db")
+
+    @worker.trigger(queue)
+    def put_back(delivery: Delivery):
+        delivery.send(queue, delivery.message)
+
+    jms.run(worker)
+    jms.send(queue, "order", properties={"uuid": "17"})
+    jms.settled()
+    assert len(jms.in_doubt) == 1
+
+
+def test_first_queue_of_another_triggers_dead_letter_does_not_count(shop):
+    with shop.worker():
+        for queue in ("orders.a", "orders.b"):
+            letter = {"uuid": "17", "in": queue, TRIGGER: "other", FIRST_QUEUE: "intake.north"}
+            shop.connection.send(SOURCE, "order", properties=letter)
+        shop.deliver()
+    assert shop.runs == ["orders.a", "orders.b"]
