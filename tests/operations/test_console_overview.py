@@ -263,3 +263,12 @@ def test_topic_row_shows_the_backlog_of_the_workers_own_subscription(open_shop: 
         return [(row["messages_current"], row["subscriptions"]) for row in now["destinations"]["items"] if row["key"] == shop.queue]
 
     shop.poll("now", lambda now: backlog(now) == [(2, {"billing": 2})])
+
+
+@pytest.mark.rule("OP-10")
+def test_worker_of_the_previous_release_is_shown(shop: Shop) -> None:
+    status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
+    for trigger in status["triggers"]:
+        del trigger["suspension"]
+    shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 600.0, "answers": {}}), 600)
+    shop.poll("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["concurrency"] == 2)

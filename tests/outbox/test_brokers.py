@@ -160,3 +160,18 @@ def test_missing_outbox_table_stops_the_start_of_a_handler_in_the_historys_trans
         worker.trigger("orders")(book)
         with pytest.raises(ConfigurationError, match=r"jmsclient\.outbox\.schema.*outbox=False"):
             worker.start()
+
+
+@pytest.mark.rule("TR-80")
+def test_on_duplicate_that_sends_uses_the_outbox_of_a_handler_in_the_historys_transaction(tmp_path, url, broker, receive):
+    def book_silently(order: str, transaction: HistoryTransaction):
+        pass
+
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), namespace="shop") as history:
+        worker = Worker(url, name="shop", history=history)
+        worker.trigger("orders", name="book", on_duplicate=answer)(book_silently)
+        with worker:
+            for _ in range(2):
+                broker.send("orders", "Ada", properties={"uuid": "17"})
+            assert [message.text for message in receive("answers", 1)] == ["Ada"]
+            wait_until(lambda: worker.relays["book"].sent == 1)

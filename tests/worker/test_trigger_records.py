@@ -1,16 +1,19 @@
 """A missing entry proves nothing about a redelivery that the history cannot have seen, and only about such a redelivery."""
 
 import time
+from types import SimpleNamespace
 from uuid import uuid4
 
 import fakeredis
 import pytest
 
-from jmsclient import AcknowledgeMode, HistoryUnavailableError, Status, Worker, connect
+from jmsclient import AcknowledgeMode, HistoryUnavailableError, Queue, Status, Worker, connect
 from jmsclient.history import RedisHistory, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
+from jmsclient.outbox.records import new_content
 from jmsclient.testing import ManualClock
+from jmsclient.trigger.state.in_flight import predates_history
 from jmsclient.worker.trigger_records import LocalNoticeBoard
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -150,6 +153,30 @@ def test_kill_before_a_long_downtime_is_doubted_until_a_process_has_caught_up(sh
         assert (shop.drain(**SHORT), shop.runs) == (1, [])
     shop.redeliver("buffered")
     assert (shop.drain(**SHORT), shop.runs) == (0, ["buffered"])
+
+
+@pytest.mark.slow
+def test_clean_stop_that_took_no_message_keeps_the_record_of_a_kill(shop):
+    shop.drain()
+    shop.kill_replica()
+    shop.redeliver("crashed")
+    shop.wait_for_downtime()
+    with shop.worker(enabled=False, **SHORT):
+        pass
+    assert (shop.drain(**SHORT), shop.runs) == (1, [])
+
+
+def test_first_process_runs_a_redelivery_that_became_due_after_its_start():
+    clock = ManualClock()
+    record = TriggerRecord(LocalNoticeBoard(), TRIGGER, history_ttl=100, lease=1, wall=clock.wall)
+    record.open(TriggerFacts(), "", is_new=True)
+
+    def is_doubted(delay):
+        content = new_content(Queue("orders"), "17", {})
+        content.timestamp, content.delivery_time = clock.wall() - 10, clock.wall() - 10 + delay
+        return predates_history(record, SimpleNamespace(content=content, delivery_count=2))
+
+    assert (is_doubted(5), is_doubted(15)) == (True, False)
 
 
 @pytest.mark.slow
