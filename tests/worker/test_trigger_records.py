@@ -7,7 +7,7 @@ from uuid import uuid4
 import fakeredis
 import pytest
 
-from jmsclient import AcknowledgeMode, HistoryUnavailableError, Queue, Status, Worker, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, HistoryUnavailableError, Queue, Status, Worker, connect
 from jmsclient.history import RedisHistory, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
@@ -117,6 +117,20 @@ def test_later_process_runs_a_redelivery_without_an_entry(shop):
     shop.drain()
     shop.redeliver("buffered")
     assert (shop.drain(), shop.runs) == (0, ["buffered"])
+
+
+@pytest.mark.parametrize(("has_run", "expected"), [(False, (1, [])), (True, (0, ["17"]))])
+def test_start_that_fails_before_the_trigger_runs_leaves_its_record_as_it_was(shop, monkeypatch, has_run, expected):
+    def lacks_table():
+        raise ConfigurationError("the outbox has no table")
+
+    if has_run:
+        shop.drain()
+    shop.redeliver("17")
+    monkeypatch.setattr(shop.history.outbox, "prepare", lacks_table)
+    with pytest.raises(ConfigurationError, match="no table"):
+        shop.worker(outbox=True).start()
+    assert (shop.drain(), shop.runs) == expected
 
 
 def test_entries_of_an_earlier_release_stand_for_a_record(shop):
