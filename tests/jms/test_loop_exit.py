@@ -31,6 +31,29 @@ def delegated(consumer):
     yield from consumer
 
 
+def guarded(source, convert):
+    for message in source():
+        try:
+            yield convert(message)
+        finally:
+            len("")
+
+
+def leave_a_guarded_generator(source):
+    for _ in guarded(source, id):
+        break
+
+
+def raise_behind_a_guarded_generator(source):
+    for _ in guarded(source, id):
+        fail()
+
+
+def raise_in_a_guarded_generator(source):
+    for _ in guarded(source, fail):
+        pass
+
+
 def leave_by_break(source):
     for _ in source():
         break

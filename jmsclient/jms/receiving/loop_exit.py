@@ -30,8 +30,8 @@ class _Caller(NamedTuple):
         return opname[self.code.co_code[self.offset]]
 
     @property
-    def is_closing_generator(self) -> bool:
-        return bool(self.code.co_flags & CO_GENERATOR) and self.instruction in _PAUSES
+    def is_generator(self) -> bool:
+        return bool(self.code.co_flags & CO_GENERATOR)
 
 
 def _callers() -> Iterator[_Caller]:
@@ -56,11 +56,15 @@ class LoopStart:
 
     def has_ended_normally(self) -> bool:
         """Return whether the code that is dropping the iterator does so without an exception."""
+        may_have_failed = False
         for caller in _callers():
-            if caller.is_closing_generator:  # it only passes the messages on, so its own loop decides
+            if caller.is_generator and caller.instruction in _PAUSES:  # it is being closed, so the loop over it decides
+                continue
+            if caller.is_generator and caller.instruction == "RERAISE":  # it fails, or is being closed inside a `try`
+                may_have_failed = True
                 continue
             if caller.instruction in _LOOP_EXITS:
                 return any(start.code is caller.code for start in self._callers)
             # `islice`, `next` and a function that returns drop the iterator within the instruction that began the loop.
-            return caller in self._callers
+            return not may_have_failed and caller in self._callers
         return False
