@@ -101,10 +101,11 @@ def sent_fields(hint: Any) -> dict[Any, Any]:
 def nested_types(hint: Any, seen: list[Any] | None = None) -> list[Any]:
     """Return a type and all the types within it, without their aliases."""
     seen = [] if seen is None else seen
-    with suppress(NameError):  # an alias may name a type that is not defined yet
+    with suppress(ConfigurationError, NameError):  # an annotation may name a type that is not defined yet
         if (hint := resolve_alias(hint)) not in seen:
             seen.append(hint)
-            for part in (*get_args(hint), *sent_fields(hint).values()):
+            fields = field_types(hint) if hasattr(class_of(hint), "_fields") else sent_fields(hint)  # a NamedTuple has `_fields`
+            for part in (*get_args(hint), *fields.values()):
                 nested_types(part, seen)
     return seen
 

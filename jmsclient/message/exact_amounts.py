@@ -9,10 +9,12 @@ from functools import cache
 from typing import Any
 
 from jmsclient.message.annotations import nested_types
-from jmsclient.message.json_text import to_json
+from jmsclient.message.json_text import parse_json, to_json
 
 _LONG_NUMBER = re.compile(r"[0-9][0-9.]{15}|[0-9][eE][-+]?[0-9]{3}")
 """Matches at least every number that a float changes. A float keeps 15 digits, up to an exponent of 307."""
+_MAX_DECIMAL_LENGTH = 400
+"""pydantic takes quadratic time to check whether a Decimal is whole, so a longer number stays a `JsonNumber`."""
 
 
 class JsonNumber(float):
@@ -34,9 +36,25 @@ def exact_float(digits: str) -> float:
         return value
 
 
-def may_be_rounded(body: str | bytes) -> bool:
-    """Return whether a JSON text may have a number that a float changes."""
-    return _LONG_NUMBER.search(body if isinstance(body, str) else body.decode("latin-1").replace("\0", "")) is not None
+def parse_if_rounded(body: str | bytes) -> Any:
+    """Return a JSON text's exact values for pydantic, or None if it is invalid or a float changes none of its numbers."""
+    if not _LONG_NUMBER.search(body if isinstance(body, str) else body.decode("latin-1").replace("\0", "")):
+        return None
+    is_rounded = False
+
+    def parse_number(digits: str) -> float | Decimal:
+        nonlocal is_rounded
+        if not isinstance(value := exact_float(digits), JsonNumber):
+            return value
+        is_rounded = True
+        looks_whole = value != 0 and value.is_integer()  # so `int | Decimal` would take it as an int
+        return Decimal(digits) if looks_whole and len(digits) <= _MAX_DECIMAL_LENGTH else value
+
+    try:
+        values = parse_json(body, parse_number)
+    except ValueError:
+        return None
+    return values if is_rounded else None
 
 
 def decimal_check(hint: Any) -> Callable[[], bool]:

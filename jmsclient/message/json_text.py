@@ -55,7 +55,7 @@ def to_json(value: object) -> str:
         text = _encode(value)
     except (TypeError, ValueError, RecursionError) as error:
         raise MessageFormatError(_explain_failure(value) or f"the body cannot be written as JSON: {error}") from error
-    if _MASK in text and _has_secret(value):
+    if _MASK in text and _has_masked_secret(value):
         raise MessageFormatError("the body has a secret field, which pydantic would send as asterisks; give it a field_serializer")
     return text
 
@@ -174,12 +174,22 @@ def _has_bytes(value: object) -> bool:
     return any(map(_has_bytes, value)) if isinstance(value, list | tuple | set | frozenset) else isinstance(value, _BYTES_TYPES)
 
 
-def _has_secret(value: object) -> bool:
-    """Return whether a value holds a pydantic `SecretStr` or the like."""
-    return any(hasattr(part, "get_secret_value") for part in values_in(value))
+def _has_masked_secret(value: object) -> bool:
+    """Return whether pydantic writes a `SecretStr` or the like as asterisks. A field may also be excluded, or have a serializer."""
+    models = filter(_is_model, values_in(value, enters_models=False))
+    return any(_is_masked(model.model_dump(), model.model_dump(mode="json")) for model in models)
 
 
-def values_in(value: Any) -> Iterator[object]:
+def _is_masked(dumped: object, written: object) -> bool:
+    """Return whether a model's Python dump has a secret where its JSON dump has asterisks."""
+    if isinstance(dumped, dict) and isinstance(written, dict):
+        return any(map(_is_masked, dumped.values(), written.values()))
+    if isinstance(dumped, Iterable) and isinstance(written, list):
+        return any(map(_is_masked, dumped, written))
+    return written == _MASK and hasattr(dumped, "get_secret_value")
+
+
+def values_in(value: Any, *, enters_models: bool = True) -> Iterator[Any]:
     """Yield a value and, at any depth, its elements and the values of its fields."""
     yield value
     parts: Iterable[object] = ()
@@ -188,13 +198,13 @@ def values_in(value: Any) -> Iterator[object]:
     elif isinstance(value, list | tuple | set | frozenset):
         parts = value
     elif _is_model(value):
-        parts = (part for _, part in value)
+        parts = (part for _, part in value) if enters_models else ()
     elif _is_struct(value):
         parts = sys.modules["msgspec"].structs.astuple(value)
     elif has_fields(value):
         parts = _simplify(value).values()
     for part in parts:
-        yield from values_in(part)
+        yield from values_in(part, enters_models=enters_models)
 
 
 def _is_struct(value: object) -> bool:

@@ -3,10 +3,11 @@
 from dataclasses import make_dataclass
 from datetime import date
 from decimal import Decimal
+from typing import NamedTuple
 
 import msgspec
 import pytest
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, create_model
 
 from jmsclient import Message, MessageFormatError
 
@@ -45,6 +46,27 @@ def test_model_gets_the_exact_amount(amount, hint, encode):
 def test_nested_model_gets_the_exact_amount(amount, inner, define):
     outer = define("Outer", [("transfers", list[inner])])
     assert Message(f'{{"transfers": [{transfer(amount)}]}}').get_body(outer).transfers[0].amount == Decimal(amount)
+
+
+@pytest.mark.parametrize("amount", ["1.000000000000000001", "12345678901234567.89"])
+def test_long_amount_does_not_pass_for_an_int(amount):
+    hint = create_model("Payment", amount=(int | Decimal, ...), rate=(float, ...))
+    body = Message(f'{{"amount": {amount}, "rate": {amount}}}').get_body(hint)
+    assert (body.amount, body.rate) == (Decimal(amount), float(amount))
+
+
+def test_named_tuple_in_a_model_gets_the_exact_amount():
+    class Price(NamedTuple):
+        amount: Decimal
+
+    body = Message('{"price": [1.000000000000000001]}').get_body(create_model("Offer", price=(Price, ...)))
+    assert body.price.amount == Decimal("1.000000000000000001")
+
+
+def test_long_text_of_digits_does_not_change_how_other_fields_are_read():
+    hint = create_model("Payment", amount=(Decimal, ...), card=(str, ...), due=(date | str, ...))
+    body = Message('{"amount": 1.5, "card": "4111111111111111", "due": "2027-03-01"}').get_body(hint)
+    assert body.due == date(2027, 3, 1)
 
 
 def test_strict_model_stays_strict_with_a_long_amount():

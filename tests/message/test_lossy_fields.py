@@ -107,3 +107,25 @@ def test_secret_that_would_be_masked_is_not_sent():
         with pytest.raises(MessageFormatError, match="secret field"):
             Message(body).content.body()
     assert Message(model(str)(value="*" * 10)).body == {"value": "*" * 10}
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent"),
+    [
+        (Annotated[SecretStr, PlainSerializer(SecretStr.get_secret_value, when_used="json")], {"value": "tea"}),
+        (Annotated[SecretStr, Field(exclude=True)], {}),
+    ],
+)
+def test_secret_that_is_not_masked_is_sent_beside_asterisks(hint, sent):
+    order = create_model("Order", card=(str, ...), login=(model(hint), ...))(card="************1234", login={"value": "tea"})
+    assert Message(order).body == {"card": "************1234", "login": sent}
+
+
+def test_computed_secret_is_not_sent():
+    class Login(BaseModel):
+        @computed_field
+        def tokens(self) -> list[SecretStr]:
+            return [SecretStr("tea")]
+
+    with pytest.raises(MessageFormatError, match="secret field"):
+        Message(Login()).content.body()

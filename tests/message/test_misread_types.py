@@ -24,6 +24,9 @@ def struct(name="Struct", tag=None, **fields):
     return msgspec.defstruct(name, list(fields.items()), tag=tag)
 
 
+BOOKING = model(kind=Literal["booking"], entry=model("Credit", cents=int) | model("Debit", cents=int))
+
+
 def taking(hint):
     def function(body): ...
 
@@ -50,6 +53,11 @@ def start(handler, **settings):
         TypedDict("Credit", {"cents": int}) | data("Debit", cents=int),
         data(entries=list[data("Credit", cents=int) | data("Debit", cents=int)]),
         model(entry=data("Credit", cents=int) | data("Debit", cents=int)),
+        data("Credit", entry=data(cents=int)) | data("Debit", entry=data(cents=int)),
+        model("Credit", entries=list[model(cents=int)]) | model("Debit", entries=list[model(cents=int)]),
+        model("Credit") | model("Debit"),
+        data("Credit") | data("Debit"),
+        model(entry=Annotated[BOOKING | model(kind=Literal["note"]), Field(discriminator="kind")]),
     ],
 )
 def test_union_that_hides_a_member_is_refused(hint):
@@ -69,6 +77,8 @@ def test_union_that_hides_a_member_is_refused(hint):
         TypedDict("Typed", {"cents": PositiveInt}),
         Annotated[model(cents=int), AfterValidator(bool)],
         dict[str, PositiveInt],
+        data(id=pydantic.UUID4),
+        data(rate=pydantic.FiniteFloat),
         struct(cents=PositiveInt),
         model(cents=Annotated[int, msgspec.Meta(gt=0)]),
     ],
@@ -91,6 +101,9 @@ TAGGED = Annotated[model("Credit", cents=int), Tag("credit")] | Annotated[model(
         struct("Credit", tag=True, cents=int) | struct("Debit", tag=True, cents=int),
         model(entry=Annotated[TAGGED, Discriminator(lambda _: "debit")]),
         model(cents=PositiveInt, inner=data(cents=PositiveInt)),
+        model("Credit", entry=model(kind=Literal["credit"])) | model("Debit", entry=model(kind=Literal["debit"])),
+        data("Credit", entry=struct("In", tag=True, cents=int)) | data("Debit", entry=struct("Out", tag=True, cents=int)),
+        data("Ping") | data("Debit", cents=int),
         data(inner=model(cents=PositiveInt), cents=Annotated[StrictInt, Field(description="the amount"), "a remark"]),
         struct(cents=Annotated[int, msgspec.Meta(gt=0)], inner=model(cents=PositiveInt)),
         pydantic.dataclasses.dataclass(data(cents=PositiveInt)),
