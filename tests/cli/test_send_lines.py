@@ -17,7 +17,7 @@ BODIES = [{"id": 1}, {"name": "é\u2028"}]
     ("data", "options", "bodies", "text"),
     [
         (LINES.encode("utf-8-sig"), [], BODIES, "sent 2 of 2"),
-        (f"{LINES}\n".encode("utf-8-sig") * 2, [], BODIES * 2, "sent 4 of 4"),
+        (f"{json.dumps(BODIES[0], indent=2)}\n".encode("utf-8-sig") * 2, [], BODIES[:1] * 2, "sent 2 of 2"),
         (LINES.encode("utf-16"), [], BODIES, "sent 2 of 2"),
         (b"-\n a\n", ["--kind", "text"], ["-", " a"], "sent 2 of 2"),
         (b"", [], [], "sent 0 of 0"),

@@ -132,7 +132,7 @@ def test_interrupted_message_of_a_batch_is_parked_while_another_is_retried(jms):
         ({"suspend_after": None}, {"id": 1}, 12),
         ({}, "not JSON", 12),
         ({"id_from": "body.missing"}, {"id": 1}, 12),
-        ({"id_from": lambda message: message.body["missing"]}, {"id": 1}, 12),
+        ({"options": TriggerOptions(body_check=lambda message: message.body["missing"])}, {"id": 1}, 12),
         ({"suspend_after": 10}, "not JSON", 10),
     ],
 )
