@@ -155,6 +155,19 @@ def raise_with_a_held_iterator(source):
     fail(next(messages))
 
 
+def discard(errors):
+    errors.pop()
+
+
+def raise_and_discard_the_error_elsewhere(source):
+    errors = []
+    try:
+        raise_with_a_held_iterator(source)
+    except KeyError as error:
+        errors.append(error)
+    discard(errors)
+
+
 def raise_system_exit(source):
     for _ in source():
         raise SystemExit(0)
@@ -237,6 +250,19 @@ def test_async_loop_is_settled_by_how_it_ended(url, left, loop, in_task):
 
     asyncio.run(main())
     assert left() == expected_after(loop)
+
+
+def test_earlier_iterator_does_not_return_a_later_loops_message(url, left):
+    async def main():
+        async with aio.connect(url) as connection, await (await connection.create_session()).create_consumer("Q") as consumer:
+            earlier = aiter(consumer)
+            await anext(earlier)
+            async for _ in consumer:
+                del earlier
+                break
+
+    asyncio.run(main())
+    assert left() == []
 
 
 @pytest.mark.parametrize("loop", [leave_by_break, leave_by_islice, leave_by_list, leave_by_next])
