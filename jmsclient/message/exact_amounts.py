@@ -47,7 +47,7 @@ def parse_if_rounded(body: str | bytes) -> Any:
         if not isinstance(value := exact_float(digits), JsonNumber):
             return value
         is_rounded = True
-        looks_whole = value != 0 and value.is_integer()  # so `int | Decimal` would take it as an int
+        looks_whole = bool(value) and value.is_integer()  # so `int | Decimal` would take it as an int
         return Decimal(digits) if looks_whole and len(digits) <= _MAX_DECIMAL_LENGTH else value
 
     try:
