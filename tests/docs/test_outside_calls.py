@@ -137,6 +137,22 @@ def test_key_form_repeats_a_request_under_its_key(jms: Jms, reaction: Reaction) 
     assert (provider.posts, provider.charges, receipts(jms)) == (2, [17], RECEIPT)
 
 
+@pytest.mark.parametrize("replays", [False, True], ids=["current state", "replay"])
+@each("reaction", {"500": Reaction(500), "503": Reaction(503), "lost": Reaction(httpx2.ReadTimeout("no answer"))})
+def test_key_form_completes_a_paid_order_whatever_a_repeat_is_answered(jms: Jms, reaction: Reaction, replays: bool) -> None:
+    provider = LateProvider(reaction, Reaction(), replays=replays)
+    provider.failing_lookups = [httpx2.Response(404), httpx2.Response(503), httpx2.ReadTimeout("no answer")]
+    handle_order(jms, program("with_key.py", provider).worker)
+    assert (provider.charges, receipts(jms), jms.dead_letters) == ([17], RECEIPT, [])
+
+
+def test_key_form_sees_the_end_of_a_payment_that_is_replayed_as_pending(jms: Jms) -> None:
+    provider = LateProvider(Reaction(202, "pending"), replays=True)
+    provider.failing_lookups = [httpx2.Response(200, text=state) for state in ("pending", "paid")]
+    handle_order(jms, program("with_key.py", provider).worker)
+    assert (provider.posts, provider.charges, receipts(jms)) == (2, [17], RECEIPT)
+
+
 @each("reaction", CHARGED_BUT_UNCLEAR)
 def test_key_form_dead_letters_an_unclear_answer_and_a_requeue_is_safe(jms: Jms, reaction: Reaction) -> None:
     provider = LateProvider(reaction, Reaction())

@@ -38,16 +38,18 @@ class Reaction:
 class LateProvider:
     """An HTTP payment provider with `POST /payments` and `GET /payments/ID`. It honours the header `Idempotency-Key`.
 
-    Requests to charge get the given reactions in turn, and the last one repeats.
+    Requests to charge get the given reactions in turn, and the last one repeats. With `replays`, a key that has had an effect gets
+    its first answer again, as from Stripe. Otherwise it gets the current state, as from PayPal.
     """
 
-    def __init__(self, *reactions: Reaction) -> None:
+    def __init__(self, *reactions: Reaction, replays: bool = False) -> None:
         self._reactions = reactions or (Reaction(),)
+        self._replays = replays
         self.posts = 0
         self.charges: list[int] = []
         self.states: dict[int, str] = {}
         self.failing_lookups: list[httpx2.Response | Exception] = []
-        self._keys: set[str] = set()
+        self._first_answers: dict[str, tuple[int, str]] = {}
         self._hidden: set[int] = set()
 
     def client(self) -> httpx2.Client:
@@ -59,7 +61,7 @@ class LateProvider:
 
     def clear(self) -> None:
         self.posts = 0
-        for records in (self.charges, self.states, self._keys, self._hidden):
+        for records in (self.charges, self.states, self._first_answers, self._hidden):
             records.clear()
 
     def _respond(self, request: httpx2.Request) -> httpx2.Response:
@@ -78,12 +80,15 @@ class LateProvider:
         reaction = self._reactions[min(self.posts, len(self._reactions) - 1)]
         self.posts += 1
         order, key = json.loads(request.content)["id"], request.headers.get("Idempotency-Key")
+        if self._replays and key in self._first_answers:
+            status, text = self._first_answers[key]
+            return httpx2.Response(status, text=text)
         if reaction.state is not None:
             self.states[order] = reaction.state
-            if key not in self._keys:
+            if key not in self._first_answers:
                 self.charges.append(order)
             if key is not None:
-                self._keys.add(key)
+                self._first_answers.setdefault(key, (reaction.answer if isinstance(reaction.answer, int) else 200, reaction.state))
             if reaction.is_late:
                 self._hidden.add(order)
         if isinstance(reaction.answer, Exception):
