@@ -34,6 +34,13 @@ def test_only_the_size_error_of_the_artemis_journal_means_too_large(code, is_too
     assert isinstance(error, MessageTooLargeError) == is_too_large
 
 
+def test_refusal_of_a_topics_bare_name_shows_the_topics_uri():
+    exception = type("jakarta.jms.InvalidDestinationException", (), {"getCause": lambda _: None})()
+    error = standard_error(exception, "Destination news exists, but does not support ANYCAST routing")
+    assert isinstance(error, InvalidDestinationError)
+    assert "send to topic:///news," in str(error)
+
+
 def test_missing_permission_to_create_has_its_own_class():
     exception = type("jakarta.jms.JMSSecurityException", (), {"getCause": lambda _: None})()
     error = standard_error(exception, "AMQ229032: User: app does not have permission='CREATE_ADDRESS' on address replies")
