@@ -9,7 +9,7 @@ import jmsclient_jvm
 from jmsclient import ConfigurationError, ConnectionLostError, connect
 from jmsclient.transport.registry import parse_failover_urls, parse_url
 from jmsclient_jvm.settings import parse_settings
-from jmsclient_jvm.tls.warnings import plain_hosts, refuse_clear_text
+from jmsclient_jvm.tls.warnings import has_login_password, plain_hosts, refuse_clear_text
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, IBM_MQ_CLIENT, OPENWIRE_CLIENT, fetch
 
@@ -117,6 +117,23 @@ def test_list_of_hosts_fails_over(scheme):
 )
 def test_hosts_without_tls_are_found(name, value, hosts):
     assert plain_hosts({name: value}) == hosts
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "is_found"),
+    [
+        ("set.password", "secret", True),
+        ("set.password", "", False),
+        ("set.trustStorePassword", "secret", False),
+        ("set.brokerURL", "tcp://a:1?user=app&password=secret", True),
+        ("jndi.connectionFactory.cf", "failover:(tcp://a:1,tcp://b:2)?jms.password=secret", True),
+        ("set.remoteURI", "amqp://app:secret@a:1", True),
+        ("set.brokerURL", "tcp://a:1?trustStorePassword=secret&password=", False),
+        ("set.brokerURL", "tcp://a:1?user=app@example.com", False),
+    ],
+)
+def test_login_password_is_found_also_in_a_vendors_url(name, value, is_found):
+    assert has_login_password({name: value}) is is_found
 
 
 def test_clear_text_is_refused_except_for_this_machine():
