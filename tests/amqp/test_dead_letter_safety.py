@@ -81,6 +81,15 @@ def test_retry_on_artemis_succeeds_only_if_target_routes_to_a_queue(artemis_url,
     assert receive_all(artemis_url, f"{address}::{queue}" if requeued else name) == ["order"]
 
 
+@pytest.mark.parametrize("agrees", [False, True])
+def test_retry_to_a_missing_queue_asks_on_a_broker_that_lists_no_queues(rabbitmq42_url, name, agrees):
+    send(rabbitmq42_url, name)
+    arguments = ["--all", "--url", rabbitmq42_url, "--queue", name, "--to", f"{name}-new"]
+    result = CliRunner().invoke(retry, arguments, input="y\n" if agrees else "n\n", standalone_mode=False)
+    assert "Send them there anyway?" in result.output
+    assert receive_all(rabbitmq42_url, f"{name}-new" if agrees else name) == ["order"]
+
+
 def test_retry_to_topic_publishes_and_keeps_dead_letter(artemis_url, name):
     send(artemis_url, name)
     with connect(artemis_url) as connection:
