@@ -31,7 +31,7 @@ class AnsweringBroker(FakeBroker):
             translated = translate(context, error)
             return default(str(translated)) if isinstance(error, JavaError) and type(translated) is JmsClientError else translated
 
-        context.answers = SimpleNamespace(milliseconds=30_000, advice=None)
+        context.answers = SimpleNamespace(milliseconds=30_000, advice=None, required_upgrade=None)
         context.endpoint, context.translate = "the broker", translate_with_default
         context.create_answered_session = lambda *_: AnsweredSession(context.connection)
         return context
