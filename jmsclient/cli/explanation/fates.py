@@ -91,8 +91,8 @@ def after_kill(subject: Subject) -> Fate:
         return Fate((Consequence.LOST,), (Risk(Mark.LOST, "readAheadAllowed"),))
     if not subject.is_checked:
         return unchecked_redelivery(subject).or_else(runs_again(subject.check_setting), BROKER)
-    if not trigger.durable:
-        return decided(subject, classify_redelivery(subject, None), "history")
+    if not trigger.durable:  # the next process has a new history, which doubts a marked redelivery
+        return decided(subject, classify_redelivery(subject, None, cautious=True), "history").or_else(runs_again("history"), BROKER)
     setting = "the handler's transaction" if trigger.same_transaction else "abandoned"
     after_lease = decided(subject, classify_redelivery(subject, Entry(state=State.PROCESSING)), setting)
     if trigger.doubts_running_copies:

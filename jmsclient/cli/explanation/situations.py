@@ -54,7 +54,7 @@ def _worker_killed(subject: Subject) -> Iterator[Statement]:
 
 def _only_count_decides(subject: Subject) -> bool:
     """Return whether a message that returns unstarted looks like one whose handler was killed, if the broker counts that."""
-    return not (subject.is_checked or subject.is_taken or subject.is_live_feed)
+    return not ((subject.is_checked and subject.trigger.durable) or subject.is_taken or subject.is_live_feed)
 
 
 def _resolver_asked(subject: Subject) -> Iterator[Statement]:

@@ -11,7 +11,7 @@ import sqlite3
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -29,6 +29,7 @@ from jmsclient.testing.fixture.histories import CrashDatabaseHistory, CrashMemor
 from jmsclient.testing.fixture.jms import CrashScenario, _message_of, failures_of
 from jmsclient.testing.fixture.waiting import MAX_CLOCK_STEP
 from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE
+from jmsclient.worker.trigger_records import TriggerRecordKeeper
 from tests.scenarios.explain.configurations import Configuration
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -296,11 +297,17 @@ class Rig:
         self.all_events.clear()
         self.clock.advance(after)
         self.jms._sync_with_broker()
-        self.start()
+        with self._doubting_a_new_history() if self.configuration["history"] == "memory" else nullcontext():
+            self.start()
         if after < LEASE:
             self.until(lambda: self.is_held_up or self.is_idle or any(each.name == "in_progress" for each in self.all_events))
             self.clock.advance(0 if self.is_held_up else LEASE + 1 - after)
         self.settle()
+
+    def _doubting_a_new_history(self) -> Any:
+        """Treat the new process's history as a real worker does. The fixture would let it stand for one with a past."""
+        create = TriggerRecordKeeper.__init__
+        return patch.object(TriggerRecordKeeper, "__init__", lambda *arguments, is_isolated: create(*arguments, is_isolated=False))
 
     def release(self) -> None:
         self._released.set()
