@@ -11,7 +11,7 @@ from jmsclient_amqp import session
 from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.products import profiles
 
-NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": False}
+NO_QUIRKS = {"returns_uncounted": False, "keeps_returned": False, "peek_lock": False, "provider": None}
 
 
 @pytest.mark.parametrize(

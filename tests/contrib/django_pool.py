@@ -60,7 +60,7 @@ class Shop:
             self._broker.send("in", "5")
         self._sent += count
         counters = self._worker.triggers["in"].pipeline.counters
-        wait_until(lambda: counters.completed + counters.dead_lettered >= self._sent)
+        wait_until(lambda: counters.completed >= self._sent)  # a dead-lettered message counts as completed too
 
     def assert_further_orders_are_booked(self):
         self.order(SIZE)

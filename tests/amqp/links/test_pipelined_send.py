@@ -66,9 +66,9 @@ class DelayedConfirmer:
     def _decide(self, conversation: Conversation, channel: int) -> None:
         for number, body in self._waiting:
             rejected = body in self._rejects
-            conversation.send(channel, DISPOSITION, TRUE, uint(number), uint(number), TRUE, REJECTED if rejected else ACCEPTED)
             if not rejected:
                 self.accepted.append(body)
+            conversation.send(channel, DISPOSITION, TRUE, uint(number), uint(number), TRUE, REJECTED if rejected else ACCEPTED)
         self._waiting.clear()
 
 

@@ -51,6 +51,7 @@ def test_claim_command_has_all_fields(count: int, flag: str | None, body_hash: b
         owner="host:1",
         body_hash=body_hash,
         brief=body_hash is None,
+        running_ttl=30 * 86400.0,
         **flags,
     )
 
