@@ -27,4 +27,4 @@ def test_missing_destination_cases_pass(kind, user, missing, error, tmp_path, tm
         broker.user = user or broker.user
         shop = Deployment(broker.url, tmp_path, MISSING=missing, ERROR=error)
         summary = shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", CASES)
-    assert "6 passed" in summary
+    assert "7 passed" in summary

@@ -38,7 +38,7 @@ class Service:
         else:
             self.faults.add(call, "IN" if call in ("receive", "acknowledge") else "OUT", reason, "order-1" if one else "")
 
-    def start(self, mode, target="OUT", **settings):
+    def declare(self, mode, target="OUT", **settings):
         self.worker = Worker(URL, history=self.history)
 
         @self.worker.trigger("IN", **({} if mode == "plain" else {mode: True}), **settings)
@@ -46,6 +46,10 @@ class Service:
             self.runs.append(number := int(order[6]))
             delivery.send(getattr(self, "odd_target", target) if number == 1 else target, order)
 
+        return self.worker
+
+    def start(self, mode, target="OUT", **settings):
+        self.declare(mode, target, **settings)
         for number in ALL:
             put("IN", f"order-{number}" + " O\u2019Private" * (number == 1))
         self.worker.start()
@@ -195,6 +199,8 @@ def test_reason_for_a_send_keeps_the_message_of_a_failed_receive(manager, connec
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("one", [True, False], ids=["one", "all"])
 def test_failing_receive_stops_the_queue_until_it_is_repaired(service, mode, one):
+    with service.declare(mode):  # a trigger's first process would doubt the older message that the failed receive returns
+        pass
     service.fail("receive", one=one)
     service.start(mode)
     wait_until(lambda: service.problem().startswith("unreceivable"))
@@ -234,7 +240,11 @@ def test_invalid_message_fails_alone_and_is_not_quoted(service, caplog, mode, ca
     service.fail("send", 2027, one=True)
     service.start(mode, target)
     wait_until(lambda: service.arrived(encoding=encoding) == OTHERS)
-    wait_until(lambda: service.logged("outbox_refused") if mode == "outbox" else service.arrived("DLQ") == [1])
+    if mode == "plain":
+        assert [row["reason"] for row in wait_until(lambda: service.listed("in-doubt"))] == ["send_in_doubt"]
+        assert service.arrived("DLQ") == []
+    else:
+        wait_until(lambda: service.logged("outbox_refused") if mode == "outbox" else service.arrived("DLQ") == [1])
     assert service.runs == ALL
     assert cause in caplog.text
     assert "Private" not in caplog.text

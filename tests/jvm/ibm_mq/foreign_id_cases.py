@@ -6,6 +6,7 @@ import struct
 import pytest
 
 from jmsclient import Delivery, MessageFormatError, Worker
+from jmsclient.history import open_history
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
@@ -34,7 +35,8 @@ def test_valid_ids_are_sent(manager, connection, group):
 
 @pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
 def test_order_with_a_foreign_id_runs_once_and_fails_alone(manager, tmp_path, settings):
-    worker, runs = Worker(URL, history=f"sqlite:{tmp_path / 'history.db'}"), []
+    url = f"sqlite:{tmp_path / 'history.db'}"
+    worker, runs = Worker(URL, history=url), []
 
     @worker.trigger("IN", **settings)
     def book(reference: str, delivery: Delivery):
@@ -45,7 +47,9 @@ def test_order_with_a_foreign_id_runs_once_and_fails_alone(manager, tmp_path, se
         put("IN", reference)
     with worker:
         wait_until(lambda: manager.depth("OUT") == 2)
-    assert (runs, manager.depth("DLQ")) == (references, 0 if "outbox" in settings else 1)
+    assert (runs, manager.depth("DLQ")) == (references, 1 if "transacted" in settings else 0)
+    with open_history(url) as history:
+        assert [parked.reason for parked in history.in_doubt()] == ([] if settings else ["send_in_doubt"])
 
 
 def put_in_group(queue, text, group):

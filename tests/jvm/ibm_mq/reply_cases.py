@@ -139,6 +139,7 @@ def test_reply_to_a_queue_deleted_while_open_is_dropped(manager, tmp_path, caplo
         for queue in ("AMQ.5F", "AMQ.60"):
             request_from_java(manager, f"queue://QM1/{queue}")
         wait_until(lambda: "is dropped" in caplog.text and manager.get("AMQ.60"))
+    assert "In Doubt" not in caplog.text
     assert (len(runs), manager.depth("PRICES"), manager.depth("DLQ")) == (3, 0, 0)
 
 
@@ -154,6 +155,7 @@ def test_late_reply_to_a_dynamic_queue_is_dropped(manager, tmp_path, caplog, set
     request_from_java(manager, f"queue://QM1/{queue}?persistence=1")
     with responder(tmp_path, lambda delivery: delivery.reply("450", rule=rule), **settings):
         wait_until(lambda: "is dropped" in caplog.text)
+    assert "In Doubt" not in caplog.text
     assert (manager.depth("PRICES"), manager.depth("DLQ")) == (0, 0)
 
 
@@ -161,12 +163,14 @@ def test_late_reply_to_a_dynamic_queue_is_dropped(manager, tmp_path, caplog, set
     ("reply_to", "is_reply"),
     [("QM1/SHOP.5F", True), ("QM1/AMQ.FORBIDDEN", True), ("UNKNOWN/AMQ.5F", True), ("QM1/AMQ.5F", False)],
 )
-def test_other_refused_sends_fail_their_request(manager, tmp_path, reply_to, is_reply):
+def test_other_refused_sends_park_their_request(manager, tmp_path, reply_to, is_reply):
     manager.missing.addAll(["SHOP.5F", "AMQ.5F"])
     manager.forbidden.add("AMQ.FORBIDDEN")
     request_from_java(manager, f"queue://{reply_to}?persistence=1")
-    with responder(tmp_path, lambda delivery: delivery.reply("450") if is_reply else delivery.send("AMQ.5F", "450")):
-        wait_until(lambda: manager.depth("DLQ") == 1)
+    worker = responder(tmp_path, lambda delivery: delivery.reply("450") if is_reply else delivery.send("AMQ.5F", "450"))
+    with open_history(f"sqlite:{tmp_path}/history.db") as history, worker:
+        [parked] = wait_until(history.in_doubt)
+    assert (parked.reason, manager.depth("PRICES"), manager.depth("DLQ")) == ("send_in_doubt", 0, 0)
 
 
 def test_request_without_rfh2_accepts_its_shortened_correlation_id(connection, session):

@@ -185,6 +185,8 @@ def test_rollback_of_a_batch_repeats_no_handler_and_raises_each_count_once(manag
 @pytest.mark.rule("IF-45")
 @pytest.mark.parametrize("is_durable", [True, False])
 def test_finished_members_of_a_batch_leave_the_queue_although_one_waits_at_each_stop(manager, history, is_durable):
+    """An empty `memory:` history doubts every redelivery after the restart, so it dead-letters each member that has come back."""
+
     def book(orders: list[str], deliveries: list[Delivery]):
         for order, delivery in zip(orders, deliveries, strict=True):
             runs.append(order)
@@ -196,8 +198,12 @@ def test_finished_members_of_a_batch_leave_the_queue_although_one_waits_at_each_
         worker = Worker(URL, history=history if is_durable else "memory:")
         worker.trigger("ORDERS", batch=5, batch_wait=0.2, ordered=False, retry=Retry(9, first=60))(book)
         with worker:
-            wait_until(lambda start=start: runs.count("4") == start)
-    assert (sorted(runs), manager.depth("ORDERS")) == ([*texts, "4"], 1)
+            wait_until(lambda start=start: runs.count("4") + manager.depth("DLQ") >= start)
+    if is_durable:
+        assert (sorted(runs), manager.depth("ORDERS"), manager.depth("DLQ")) == ([*texts, "4"], 1, 0)
+    else:
+        assert (sorted(runs), manager.depth("ORDERS"), manager.depth("DLQ")) == (texts, 0, 1)
+        assert bytes(manager.get("DLQ").data()).endswith(b"4")
 
 
 @pytest.mark.parametrize("options", [{"concurrency": 4}, {"batch": 4}], ids=str)

@@ -6,6 +6,8 @@ import uuid
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, Worker, connect
+from jmsclient.history import open_history
+from jmsclient.message.envelope import decode
 from tests.support.waiting import TIMEOUT, wait_until
 
 URL, MISSING, ERROR = os.environ["JVM_URL"], os.environ["MISSING"], os.environ["ERROR"]
@@ -37,6 +39,8 @@ def test_send_is_refused(connection, scheme):
 @pytest.mark.parametrize(("scheme", "body", "transacted"), [("queue", "price?", False), ("topic", {"price": "?"}, True)])
 def test_request_is_dead_lettered_with_its_missing_reply_address(connection, worker, queue, scheme, body, transacted):
     runs = []
+    if not transacted:
+        worker = Worker(URL, history="memory:")  # a durable history would park the request
 
     @worker.trigger(queue, error_destination=f"{queue}.failed", transacted=transacted)
     def answer(request: Message, delivery: Delivery):
@@ -49,6 +53,21 @@ def test_request_is_dead_lettered_with_its_missing_reply_address(connection, wor
     assert letter.properties["JMS_jmsclient_error_type"] == ERROR
     assert letter.reply_to.address == f"{scheme}:///{MISSING}"
     assert len(runs) == 1
+
+
+def test_request_is_parked_with_its_missing_reply_address(connection, tmp_path, worker, queue):
+    runs = []
+
+    @worker.trigger(queue)
+    def answer(request: str, delivery: Delivery):
+        runs.append(request)
+        delivery.reply("17")
+
+    connection.send(queue, "price?", reply_to=MISSING)
+    with open_history(f"sqlite:{tmp_path / 'history.db'}", namespace="shop") as history, worker:
+        [parked] = wait_until(history.in_doubt)
+    assert (parked.reason, runs) == ("send_in_doubt", ["price?"])
+    assert decode(parked.envelope).header("reply_to") == f"queue:///{MISSING}"
 
 
 def test_outbox_keeps_the_reply_as_refused(connection, worker, queue):

@@ -52,9 +52,12 @@ with connect(URL) as connection:
             connection.send(QUEUE, order)
         with worker:
             assert take(f"{QUEUE}_out", 2) == ["after", "before"], settings
-            if "outbox" in settings:
+            is_parked = not settings.keys() & {"outbox", "transacted"}
+            if is_parked:
+                wait_for("in_doubt")
+            elif "outbox" in settings:
                 wait_for("outbox_refused")
             else:
                 assert take(f"{QUEUE}_failed", 1) == ["large"], settings
-            assert not worker.triggers["route"].counters["in_doubt"], settings
+            assert worker.triggers["route"].counters["in_doubt"] == is_parked, settings
 print("refused")

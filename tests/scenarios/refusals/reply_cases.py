@@ -36,7 +36,7 @@ def test_late_reply_is_dropped_and_its_request_runs_once(shop, settings):
 
 
 @pytest.mark.parametrize("transacted", [False, True])
-def test_reply_to_a_deleted_permanent_queue_fails_its_request(shop, transacted):
+def test_reply_to_a_deleted_permanent_queue_parks_or_fails_its_request(shop, transacted):
     def pay(request: str, delivery: Delivery):
         delivery.reply("paid")
 
@@ -45,5 +45,7 @@ def test_reply_to_a_deleted_permanent_queue_fails_its_request(shop, transacted):
         wait_until(lambda: shop.count(shop.invoices))
         shop.command("delete", shop.invoices)
         shop.admin.send(shop.orders, "second", reply_to=shop.invoices)
-        wait_until(lambda: shop.count(shop.failed), message=shop.events)
+        wait_until(lambda: shop.count(shop.failed) or shop.parked(), message=shop.events)
+    reasons = [parked.reason for parked in shop.history.in_doubt()]
+    assert (shop.count(shop.failed), reasons) == ((1, []) if transacted else (0, ["send_in_doubt"]))
     assert "reply_dropped" not in shop.events()
