@@ -51,8 +51,12 @@ class Scene:
         self._is_loss_noticed = threading.Event()
         self._is_over = False
         self._result: Future[object] = Future()
-        self._worker = Worker(f"{network.url}&{_QUICK_RECOVERY}", history=history)
-        self._worker.trigger(
+        self._worker = self._create_worker(trigger)
+        self._previous_worker = self._create_worker(trigger)
+
+    def _create_worker(self, trigger: TriggerKind) -> Worker:
+        worker = Worker(f"{self._network.url}&{_QUICK_RECOVERY}", history=self._history)
+        worker.trigger(
             self._orders,
             name=self._orders,
             concurrency=trigger.concurrency,
@@ -61,10 +65,12 @@ class Scene:
             lease=_LEASE,
             options=TriggerOptions(in_progress_delay=0.05),
         )(self._book)
+        return worker
 
     def play(self) -> None:
         """Raise AssertionError if the worker does not recover, or if an order has a wrong outcome."""
         plan = self.plan
+        self._record_trigger()
         self._network.follow(plan)
         with self._direct.create_session() as self._session, self._observed():
             self._send(self._first_orders)
@@ -77,6 +83,12 @@ class Scene:
                 self._wait_until_settled(self._first_orders + self._later_orders)
                 plan.begin("stop")
             self._check_outcomes()
+
+    def _record_trigger(self) -> None:
+        """Start the trigger once without a cut, because its first process doubts the redeliveries of older orders (TR-30)."""
+        self._network.follow(Plan(None))
+        self._previous_worker.start()
+        self._previous_worker.stop()
 
     def _complete_cut(self) -> None:
         """Make sure that a cut of the phase "work" is over. If this play had no such step, such as a last poll, cut now."""
