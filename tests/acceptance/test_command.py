@@ -9,7 +9,7 @@ import pytest
 from jmsclient import ConfigurationError, connect
 from jmsclient.history import open_history
 from tests.acceptance.__main__ import report
-from tests.acceptance.runner import FAILED, PASSED, ROOT, Result, Runner
+from tests.acceptance.runner import FAILED, FALLBACK, PASSED, ROOT, Result, Runner
 from tests.acceptance.target import Target
 from tests.support.brokers.artemis import VISITOR
 from tests.support.servers.redis import RedisServer
@@ -47,18 +47,22 @@ def make_acceptance(folder, *arguments):
 
 
 def test_command_ends_with_a_table(url, tmp_path):
-    result = make_acceptance(tmp_path, f"URL={url}", "QUEUES=A,B,C", "SCENES=duplicates,subscription survives,warns")
+    result = make_acceptance(tmp_path, f"URL={url}", "QUEUES=A,B,C", "SCENES=duplicates,subscription survives,order in one worker")
     assert result.returncode == 0, result.stderr
     assert [" ".join(line.split()) for line in result.stdout.splitlines()[-5:]] == [
         "| duplicates run once across a restart | passed | |",
-        (
-            "| groups keep their order or the trigger warns | fallback | "
-            "a group's messages overlap without order_by, and the trigger warns |"
-        ),
+        "| groups keep their order in one worker | passed | |",
         "| durable subscription survives a kill | not applicable | needs TOPIC |",
         "",
-        "1 passed, 0 failed, 1 not applicable, 1 fallback",
+        "2 passed, 0 failed, 1 not applicable",
     ]
+
+
+def test_fallback_has_a_row_and_a_count():
+    results = {"login": Result(PASSED, ""), "kill": Result(FALLBACK, "the message ran twice")}
+    lines = [" ".join(line.split()) for line in report("Vendor 1", results).splitlines()]
+    assert "| kill | fallback | the message ran twice |" in lines
+    assert lines[-1] == "1 passed, 0 failed, 0 not applicable, 1 fallback"
 
 
 @pytest.mark.parametrize("arguments", ["QUEUES=A,B,C", "QUEUES=A,B,D SPECIAL=exclusive=C"])
