@@ -70,7 +70,7 @@ def test_graceful_stop_keeps_the_order(artemis, connection, settings):
 
 
 def test_message_that_awaits_its_retry_stays_first(artemis, connection):
-    orders = Orders(connection, Worker(artemis.url), error=ConnectionError(), retry=Retry(1, first=TIMEOUT))
+    orders = Orders(connection, Worker(artemis.url), error=ConnectionRefusedError(), retry=Retry(1, first=TIMEOUT))
     orders.gate.set()
     with orders.worker:
         orders.wait_for_buffer()

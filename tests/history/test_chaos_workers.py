@@ -22,7 +22,6 @@ from tests.support.history import trust
 from tests.support.redis_forms import ALL_FORMS, FORMS, redis_url_in_form
 from tests.support.servers.redis import retry_until
 
-QUEUE = "queue:///orders"
 WORKERS, MESSAGES, REPEATED, KILLS = 3, 900, 200, 6
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(180)]
@@ -34,12 +33,12 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, form: str, tm
     redis_url = redis_url_in_form(redis_url, form)
     trigger, store = f"orders-{uuid4().hex}", tmp_path / "broker.db"
     journal, effects = tmp_path / "journal.jsonl", tmp_path / "effects"
-    names = [str(number) for number in range(MESSAGES)]
+    queue, names = f"queue:///{trigger}", [str(number) for number in range(MESSAGES)]
     with open_history(redis_url) as history:
         trust(history)  # type: ignore[arg-type]
     with connect(f"embedded:chaos?store={store}") as connection:
-        send(connection, QUEUE, names, REPEATED)
-        fleet = Fleet(WORKERS, f"embedded:chaos?store={store}&attach=yes", QUEUE, redis_url, trigger, str(journal), str(effects))
+        send(connection, queue, names, REPEATED)
+        fleet = Fleet(WORKERS, f"embedded:chaos?store={store}&attach=yes", queue, redis_url, trigger, str(journal), str(effects))
         try:
             fleet.wait_until_they_run()
             for kill in range(KILLS):
@@ -49,7 +48,7 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, form: str, tm
             retry_until(lambda: quiet(journal), timeout=60.0)
         finally:
             fleet.end()
-        assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
+        assert connection.create_session().create_consumer(queue).receive_no_wait() is None
     ran = Counter(effects.read_text().split())
     with open_history(redis_url) as history:
         parked = {parked.id for parked in history.in_doubt(trigger)}
@@ -66,7 +65,7 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, form: str, tm
 @pytest.mark.rule("TR-36")
 def test_on_postgresql_transactional_handler_runs_each_id_once(postgresql_url: str, tmp_path: Path) -> None:
     trigger, store, journal = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "journal.jsonl"
-    names = [str(number) for number in range(MESSAGES)]
+    queue, names = f"queue:///{trigger}", [str(number) for number in range(MESSAGES)]
     with closing(psycopg.connect(postgresql_url, autocommit=True)) as database:
         run(database, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
 
@@ -75,9 +74,9 @@ def test_on_postgresql_transactional_handler_runs_each_id_once(postgresql_url: s
             return [name.partition("/")[2] for (name,) in rows]
 
         with connect(f"embedded:chaos?store={store}") as connection:
-            send(connection, QUEUE, names, REPEATED)
+            send(connection, queue, names, REPEATED)
             fleet = Fleet(
-                WORKERS, f"embedded:chaos?store={store}&attach=yes", QUEUE, postgresql_url, trigger, str(journal), postgresql_url
+                WORKERS, f"embedded:chaos?store={store}&attach=yes", queue, postgresql_url, trigger, str(journal), postgresql_url
             )
             try:
                 fleet.wait_until_they_run()
@@ -88,7 +87,7 @@ def test_on_postgresql_transactional_handler_runs_each_id_once(postgresql_url: s
                 retry_until(lambda: len(booked()) == MESSAGES and quiet(journal), timeout=60.0)
             finally:
                 fleet.end()
-            assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
+            assert connection.create_session().create_consumer(queue).receive_no_wait() is None
         assert Counter(booked()) == dict.fromkeys(names, 1)
     with open_history(postgresql_url) as history:
         assert history.in_doubt(trigger) == []

@@ -30,7 +30,8 @@ def test_connection_loss_does_not_park_prefetched_messages(
     broker_j_url: str, redis_url: str, events: list[Event], lost_again: bool
 ) -> None:
     """The prefetched messages run as New, unless the history loses its data again before they are redelivered."""
-    history: Any = open_history(redis_url, namespace=secrets.token_hex(6))
+    url = f"{redis_url}{'&' if '?' in redis_url else '?'}may_forget=yes"  # or else the loss would hold the trigger
+    history: Any = open_history(url, namespace=secrets.token_hex(6))
     forget = lambda: history._servers._client.delete(LOSS_MARK_KEY)  # noqa: E731  # simulates a new server
     forget()
     queue = f"queue:///live.unseen.{secrets.token_hex(6)}"

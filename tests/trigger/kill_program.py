@@ -39,6 +39,7 @@ from jmsclient.options import WorkerOptions
 CONCURRENCY = int(os.environ.get("KILL_CONCURRENCY", "1"))
 LEASE = float(os.environ.get("KILL_LEASE", "0.4"))
 MODE = os.environ.get("KILL_MODE", "plain")
+NAMESPACE = os.environ.get("KILL_NAMESPACE", "default")
 STEPS: dict[str, tuple[str, Callable[[Command], bool]]] = {
     "before_claim": ("before", lambda command: isinstance(command, Claim)),
     "after_claim": ("after", lambda command: isinstance(command, Claim)),
@@ -139,7 +140,7 @@ def declare(worker: Worker, effects: str, trigger: str, step: str) -> None:
 
 
 def main(store: str, history_url: str, effects: str, trigger: str, step: str, timeout: str = "30") -> None:
-    history = DyingHistory(open_history(history_url), step)
+    history = DyingHistory(open_history(history_url, namespace=NAMESPACE), step)
     options = WorkerOptions(journal=Path(store).with_name("journal.jsonl"))
     worker = Worker(f"embedded:kill?store={store}", history=history, options=options)
     declare(worker, effects, trigger, step)

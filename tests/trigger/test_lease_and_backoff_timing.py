@@ -31,28 +31,28 @@ def test_claim_of_a_killed_worker_expires_after_the_lease_and_not_the_history_tt
     redis_url: str, tmp_path: Path, resolves: bool
 ) -> None:
     store, effects, trigger = tmp_path / "shop.db", tmp_path / "effects", f"orders-{uuid4().hex}"
-    uuid = uuid4().hex
+    uuid, namespace = uuid4().hex, uuid4().hex
     with connect(f"embedded:kill?store={store}") as connection:
         connection.create_session().create_producer(Q).send("one", properties={"uuid": uuid})
     killed = subprocess.run(
         [sys.executable, str(PROGRAM), str(store), redis_url, str(effects), trigger, "after_effect"],
-        env={**os.environ, "KILL_LEASE": "2"},
+        env={**os.environ, "KILL_LEASE": "2", "KILL_NAMESPACE": namespace},
         timeout=60,
         check=False,
     )
     assert killed.returncode == -signal.SIGKILL
 
     ran: list[tuple[int, int]] = []
-    worker = Worker(f"embedded:kill?store={store}", history=redis_url)
+    worker = Worker(f"embedded:kill?store={store}", history=redis_url, name=namespace)
 
     @worker.trigger(Q, name=trigger, lease=2.0, history_ttl=3600.0, resolver=(lambda request: Status.NEW) if resolves else None)
     def book(delivery: Delivery) -> None:
         ran.append((delivery.delivery_count, delivery.attempt))
 
-    with open_history(redis_url) as history:  # before the worker starts, because its own claim has a new lease
+    with open_history(redis_url, namespace=namespace) as history:  # before the worker starts, whose claim has a new lease
         lease_ends_at = time.monotonic() + history.lookup(trigger, uuid, source="uuid").lease_left
 
-    with open_history(redis_url) as history, worker:
+    with open_history(redis_url, namespace=namespace) as history, worker:
         counters = worker.triggers[trigger].pipeline.counters
         while True:
             # Read the counters before checking that the lease is still alive.

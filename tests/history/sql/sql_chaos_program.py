@@ -1,6 +1,6 @@
 """A child process for test_chaos.py. It runs a worker whose handler writes to the history's database, until it is killed.
 
-Arguments: store, database (a path or a URL), trigger name, journal.
+Arguments: store, database (a path or a URL), name of the trigger and its queue, journal.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def main(store: str, database: str, trigger: str, journal: str) -> None:
     history = SqlHistory(lambda: connect_to(database))
     worker = Worker(f"embedded:chaos?store={store}", history=history, grace=5.0, options=WorkerOptions(journal=journal))
 
-    @worker.trigger("queue:///orders", name=trigger, lease=0.5, concurrency=1 if "postgresql" not in database else 4)
+    @worker.trigger(trigger, name=trigger, lease=0.5, concurrency=1 if "postgresql" not in database else 4)
     def book(body: str, transaction: HistoryTransaction) -> None:
         run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/{body}",))
         time.sleep(random.uniform(0.0, 0.004))

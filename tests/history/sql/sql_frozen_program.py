@@ -1,7 +1,7 @@
 """A child process for test_frozen_worker.py. Its handler waits inside the transaction until a given file exists.
 
-Arguments: store, database URL, trigger name, path of that file. The program prints `inside` from the handler, and the counters as
-JSON when it exits.
+Arguments: store, database URL, name of the trigger and its queue, path of that file. The program prints `inside` from the
+handler, and the counters as JSON when it exits.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def main(store: str, database: str, trigger: str, resume_file: str) -> None:
     with SqlHistory(lambda: psycopg.connect(database)) as history:
         worker = Worker(f"embedded:late?store={store}", history=history)
 
-        @worker.trigger("queue:///orders", name=trigger, lease=2.0)
+        @worker.trigger(trigger, name=trigger, lease=2.0)
         def book(body: str, delivery: Delivery, transaction: HistoryTransaction) -> None:
             run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/late {delivery.fencing_token}",))
             print("inside", flush=True)

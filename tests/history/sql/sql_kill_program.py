@@ -2,7 +2,7 @@
 
 The program kills itself with SIGKILL at the given step of a delivery. If it survives, it prints the trigger's counters as JSON.
 
-Arguments: store, database (a path or a URL), trigger name, step.
+Arguments: store, database (a path or a URL), name of the trigger and its queue, step.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def main(store: str, database: str, trigger: str, step: str) -> None:
     options = WorkerOptions(journal=Path(store).with_name("journal.jsonl"))
     worker = Worker(f"embedded:kill?store={store}", history=history, options=options)
 
-    @worker.trigger("queue:///orders", name=trigger, lease=LEASE)
+    @worker.trigger(trigger, name=trigger, lease=LEASE)
     def book(body: str, transaction: HistoryTransaction) -> None:
         run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/{body}",))
         if step == "after_effect":

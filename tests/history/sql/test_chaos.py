@@ -43,7 +43,7 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
     duplicates = random.sample(names, REPEATED)
     with connect(f"embedded:chaos?store={store}") as connection:
         messages = [Message(name, properties={"uuid": name}) for name in (*names, *duplicates)]
-        connection.create_session().create_producer("queue:///orders").send_many(messages)
+        connection.create_session().create_producer(trigger).send_many(messages)
 
     def booked() -> list[str]:
         with closing(connect_to(database)) as database_connection:
@@ -74,7 +74,7 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
     with SqlHistory(lambda: connect_to(database)) as history:
         assert history.in_doubt(trigger) == []
     with connect(f"embedded:chaos?store={store}") as connection:
-        assert connection.create_session().create_consumer("queue:///orders").receive_no_wait() is None
+        assert connection.create_session().create_consumer(trigger).receive_no_wait() is None
     check = JournalCheck()
     check.read(journal.read_text(encoding="utf-8").splitlines())
     report = check.report()

@@ -180,6 +180,8 @@ def test_redelivery_is_in_doubt_unless_handler_uses_history_transaction(site):
     def shared(body: str, transaction: HistoryTransaction) -> None:
         ran.append("shared")
 
+    with worker:  # the first process of a trigger would doubt both redeliveries
+        pass
     with jmsclient.connect(url) as connection:
         connection.start()
         for queue in ("plain", "shared"):

@@ -30,7 +30,7 @@ def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url
         run(database, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
         database.commit()
     with connect(f"embedded:late?store={store}") as connection:
-        connection.create_session().create_producer("queue:///orders").send("one", properties={"uuid": "1"})
+        connection.create_session().create_producer(trigger).send("one", properties={"uuid": "1"})
 
     command = [sys.executable, str(PROGRAM), str(store), postgresql_url, trigger, str(resume_file)]
     worker = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)

@@ -54,7 +54,7 @@ def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, 
     trigger = f"orders-{uuid4().hex}"  # unique, because the tests share a server
     store = tmp_path / "broker.db"
     with connect(f"embedded:kill?store={store}") as connection:
-        connection.create_session().create_producer("queue:///orders").send("one", properties={"uuid": uuid4().hex})
+        connection.create_session().create_producer(trigger).send("one", properties={"uuid": uuid4().hex})
 
     killed = run_worker(store, database, trigger, step)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
@@ -72,7 +72,7 @@ def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, 
     with SqlHistory(lambda: connect_to(database)) as history:
         assert history.in_doubt(trigger) == []
     with connect(f"embedded:kill?store={store}") as connection:  # the queue must be empty
-        assert connection.create_session().create_consumer("queue:///orders").receive_no_wait() is None
+        assert connection.create_session().create_consumer(trigger).receive_no_wait() is None
     check = JournalCheck()
     check.read((tmp_path / "journal.jsonl").read_text(encoding="utf-8").splitlines())
     assert check.report().findings == []
