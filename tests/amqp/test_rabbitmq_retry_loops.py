@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+import jmsclient
 from jmsclient import Delivery, Queue, TransientError, Worker
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
@@ -62,10 +63,10 @@ def take(channel, queue, message_id):
 
 
 @kinds
-@histories
-def test_delayed_message_runs_once(url, channel, kind, history):
+@pytest.mark.parametrize("history", [None, "memory:", "sqlite:{}/history.db"], ids=["None", "memory:", "sqlite"])
+def test_delayed_message_runs_once(url, channel, kind, history, tmp_path):
     name, runs = declare_loop(channel, kind), []
-    worker = Worker(url, history=history)
+    worker = Worker(url, history=history and history.format(tmp_path))
 
     @worker.trigger(name, error_destination=f"{name}.failed", max_deliveries=1)
     def remind(body: str) -> None:
@@ -75,6 +76,20 @@ def test_delayed_message_runs_once(url, channel, kind, history):
     with worker:
         wait_until(lambda: len(runs) >= 2)
     assert (runs, depth(channel, name), depth(channel, f"{name}.failed")) == (["first", "second"], 0, 0)
+
+
+def test_delayed_message_runs_as_a_copy_with_a_reliable_flag_under_a_memory_history(url, channel):
+    name, counts = declare_loop(channel, "classic"), []
+    worker = Worker(url, history="memory:")
+
+    @worker.trigger(name)
+    def remind(delivery: Delivery) -> None:
+        counts.append(delivery.delivery_count)
+
+    with worker, jmsclient.connect(url) as connection:
+        connection.send(f"{name}.wait", "sent after the start")
+        wait_until(lambda: counts)
+    assert (counts, depth(channel, name)) == ([1], 0)
 
 
 @kinds
