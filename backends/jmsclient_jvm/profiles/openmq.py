@@ -23,6 +23,7 @@ class OpenMqProfile(Profile):
     max_transaction_size = 100  # the default of imq.transaction.consumer.maxNumMsgs
     short_waits_keep_order = True
     new_consumer_takes_message = True
+    overfetches_after_timeout = True  # otherwise a consumer sometimes keeps a message that later ones overtake
 
     def configure(self, factory: Any) -> None:
         if not factory.isReadOnly():
