@@ -129,7 +129,7 @@ def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Con
 
 
 @pytest.mark.rule("TR-70")
-@pytest.mark.parametrize("action", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
+@pytest.mark.parametrize("action", [["retry", "--to", "elsewhere", "--yes"], ["drop", "--yes"]], ids=["retry", "drop"])
 def test_dead_letter_action_does_not_delete_other_messages(
     connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], action: list[str]
 ) -> None:

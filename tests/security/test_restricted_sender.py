@@ -57,7 +57,7 @@ def test_expired_message_is_not_retried_into_forged_origin_queue(name, expired, 
             id_ = sender.send(inbox, "forged", time_to_live=0.1, properties=forged)
         command = ["--url", broker.url, "--queue", expired, id_]
         wait_until(lambda: "remains a dead letter" in CliRunner().invoke(retry, command).output)
-        assert CliRunner().invoke(retry, [*command, "--to", payouts + ".chosen"]).exit_code == 0
+        assert CliRunner().invoke(retry, [*command, "--to", payouts + ".chosen", "--yes"]).exit_code == 0
         connection.send(payouts, "marker")
         assert consumer.receive(30).body == "marker"
         moved = session.create_consumer(payouts + ".chosen").receive(30)

@@ -224,6 +224,7 @@ def test_flags_of_a_jndi_entry_apply_unless_the_program_sets_its_own(manager, de
         assert (consumer.destination.read_ahead_close_policy.name if is_used else None) == policy
 
 
+@pytest.mark.usefixtures("manager")  # starts Java
 def test_factory_keeps_its_port_when_its_transport_is_set():
     factory = connection_factory()
     factory.setHostName("mq.example.com")
