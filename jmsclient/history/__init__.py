@@ -16,6 +16,7 @@ from jmsclient.history.entries import (
     Park,
     Release,
     Renew,
+    Replace,
     Reply,
     State,
 )
@@ -39,6 +40,7 @@ __all__ = [
     "RedisHistory",
     "Release",
     "Renew",
+    "Replace",
     "Reply",
     "Sent",
     "SqlHistory",

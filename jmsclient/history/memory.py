@@ -112,6 +112,8 @@ class MemoryParkedIndex:
 class MemoryHistory(PagedHistory):
     """A history that is not durable. Thread-safe, because one lock covers each exchange. `clock` provides the store's time."""
 
+    supports_records = True
+
     def __init__(self, *, namespace: str | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
         self._set_namespace(namespace)
         self._clock = precise(clock)
@@ -174,7 +176,7 @@ class MemoryHistory(PagedHistory):
             self._check_open()
             now = self._clock.monotonic()
             names = (
-                source if source == positions.SOURCE else record.stored.state.value
+                source if source == positions.SOURCE or record.stored.state is State.RECORD else record.stored.state.value
                 for (_, source, _), record in self._records.items()
                 if record.stored.expires_at > now
             )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+LONG_LIVED = 365 * 86400
+"""The life in seconds from which a record is left out of projections, because its message is unfinished and will shorten it."""
 RATE_WINDOW = 60.0
 """The seconds over which the current rate is averaged."""
 

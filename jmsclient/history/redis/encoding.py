@@ -27,6 +27,7 @@ from jmsclient.history.entries import (
     Park,
     Release,
     Renew,
+    Replace,
     Reply,
     State,
 )
@@ -36,6 +37,7 @@ MAX_DURATION = 1e9
 """The limit for leases and times to live, in seconds (about 31 years), so that Lua's numbers represent all times exactly."""
 # The header comment of redis.lua explains these one-letter field names.
 ENTRY_FIELDS = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
+RECORD_FIELD = "x"
 PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
 
@@ -114,6 +116,7 @@ VERBS: dict[type[Command], str] = {
     Join: "join",
     Forget: "forget",
     Abandon: "abandon",
+    Replace: "replace",
 }
 
 _STATES = {state.value.encode(): state for state in State}
@@ -196,6 +199,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
         case Join():
             expires = _microseconds(command.expires)
             return command.prefix, command.line, command.needed, expires, command.frame, _encode_optional(command.failed_run)
+        case Replace():
+            return _encode_optional(command.expected), _microseconds(command.caution), command.value
     raise TypeError(f"not a history command: {command!r}")
 
 
@@ -225,15 +230,17 @@ def _decode_reply(response: Any, now: int) -> Reply:
     if isinstance(response, int):  # almost every message gets this compact response, which is a single number
         return KNOWN if response == 0 else Reply(True, None, "", abs(response), cautious=response < 0)
     done, lease_lost, fencing_token, attempt, token, fields, *cautious = response
-    entry = None if fields is None else _decode_entry(fields, now)
+    entry = None if fields is None else _decode_record(fields, now) if isinstance(fields, bytes) else _decode_entry(fields, now)
     return Reply(done == 1, entry, token.decode(), fencing_token, attempt, lease_lost == 1, cautious == [1])
 
 
 def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
+    """Decode the values of `ENTRY_FIELDS` and `RECORD_FIELD`."""
     if isinstance(fields, Exception):  # another program has stored a different type under this key
         return Entry(state=State.UNKNOWN, version=0)
+    *fields, record = fields
     if fields[0] is None:
-        return None
+        return None if record is None else _decode_record(record, now)
     state, fencing_token, lease, started, updated, outcome = (fields[index] for index in (0, 2, 3, 5, 6, 7))
     fields[2], fields[6] = fencing_token or started, updated or started  # a new entry omits these fields
     if state == b"completed":
@@ -267,6 +274,13 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
         decided=_age(decided_at, now) if decided else 0.0,
         compact=bool(is_compact),
     )
+
+
+def _decode_record(packed: bytes, now: int) -> Entry:
+    updated, _, rest = packed.partition(b" ")
+    length, _, rest = rest.partition(b" ")
+    token, value = rest[: int(length)], rest[int(length) :]
+    return Entry(state=State.RECORD, token=token.decode(), updated=_age(updated, now), value=value)
 
 
 def _age(since: bytes | None, now: int) -> float:

@@ -12,13 +12,13 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from jmsclient.events import emit
-from jmsclient.history.entries import Claim, CommandBatch, Complete
+from jmsclient.history.entries import Claim, CommandBatch, Complete, Replace
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.owner import this_process
 from jmsclient.history.redis.compact import is_bucket, is_full_entry, unexpired
-from jmsclient.history.redis.encoding import MAX_DURATION, KeyLayout
+from jmsclient.history.redis.encoding import MAX_DURATION, RECORD_FIELD, KeyLayout
 from jmsclient.history.redis.servers import ConnectionManager, Request, read_info
-from jmsclient.history.size import RATE_WINDOW, HistorySize, format_bytes, rate_window
+from jmsclient.history.size import LONG_LIVED, RATE_WINDOW, HistorySize, format_bytes, rate_window
 
 FULL_BYTES, COMPACT_BYTES = 330, 38
 """The typical memory per id in a large history, without a body hash."""
@@ -68,6 +68,7 @@ class SizeSurvey:
     def __init__(self) -> None:
         self._ids = self._bytes = 0.0
         self._completions: list[_Completion] = []
+        self._records: list[_Completion] = []
 
     def add_server(self, pages: Iterable[list[bytes]], execute: Execute) -> None:
         """Add the keys of one server. `execute` sends requests to that server."""
@@ -84,21 +85,27 @@ class SizeSurvey:
     def result(self) -> HistorySize:
         window = rate_window(max((completion.age for completion in self._completions), default=0.0))
         recent = [completion for completion in self._completions if completion.age < RATE_WINDOW]
+        records = [record for record in self._records if record.age < RATE_WINDOW and record.ttl < LONG_LIVED]
         return HistorySize(
             ids=round(self._ids),
             bytes=round(self._bytes),
             ids_per_second=sum(completion.weight for completion in recent) / window,
-            projected_bytes=round(sum(weight * size * ttl for _, ttl, size, weight in recent) / window),
+            projected_bytes=round(sum(weight * size * ttl for _, ttl, size, weight in recent + records) / window),
         )
 
     def _add_entries(self, keys: Sequence[bytes], weight: float, execute: Execute) -> None:
-        now, responses = _read(keys, execute, lambda key: [("MEMORY", "USAGE", key), ("HMGET", key, "s", "u"), ("PTTL", key)])
+        names = ("s", "u", RECORD_FIELD)
+        now, responses = _read(keys, execute, lambda key: [("MEMORY", "USAGE", key), ("HMGET", key, *names), ("PTTL", key)])
         for usage, fields, remaining in zip(responses[::3], responses[1::3], responses[2::3], strict=True):
-            if not isinstance(fields, list) or fields[0] is None:
+            if not isinstance(fields, list) or not any(fields):
                 continue
             size = usage + KEY_OVERHEAD if isinstance(usage, int) else FULL_BYTES  # the user may not run MEMORY
-            self._ids += weight
             self._bytes += weight * size
+            if (record := fields[2]) is not None:
+                age = (now - int(record.partition(b" ")[0])) / 1e6
+                self._records.append(_Completion(age, age + remaining / 1000, size, weight))
+                continue
+            self._ids += weight
             if fields[0] == b"completed" and fields[1] is not None:
                 age = (now - int(fields[1])) / 1e6
                 self._completions.append(_Completion(age, age + remaining / 1000, size, weight))
@@ -144,6 +151,8 @@ class GrowthCheck:
             command = batch.like
             if isinstance(command, Complete):
                 size = COMPACT_BYTES if compact and command.outcome == "done" else FULL_BYTES
+            elif isinstance(command, Replace) and RATE_WINDOW < command.history_ttl < LONG_LIVED:
+                size = FULL_BYTES + len(command.value)
             elif batch.body_hashes:
                 size = len(batch.body_hashes[0])
             elif isinstance(command, Claim) and command.body_hash:

@@ -9,7 +9,7 @@ from itertools import compress, groupby
 from typing import Any, cast
 
 from jmsclient.errors import LeaseLostError
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Renew, Reply, State, StoredEntry, apply
+from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Renew, Reply, State, StoredEntry, apply, is_cautious
 from jmsclient.history.paging import ParkingClock
 from jmsclient.history.sql import statements, tables
 from jmsclient.history.sql.dialect import Write, dialect_of
@@ -60,7 +60,7 @@ class EntryBatch:
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
             now = self._load(list(remaining.values()))
             for index, key in remaining.items():
-                replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
+                replies[index], changed[index] = self._apply(key, commands[index], now, since_loss)
             if self._writes:
                 self._dialect.write(self._driver, self._writes)
         with_outgoing = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
@@ -116,11 +116,11 @@ class EntryBatch:
             self._rows.update(self._dialect.read(self._driver, [*keys, *renewal_keys]))
         return self._store_clock.now(self._driver)
 
-    def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
+    def _apply(self, key: Key, command: Command, now: float, since_loss: float) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
         now = self._parking_clock.next(now) if isinstance(command, Park) else now
         old_entry = self._read(key, now)
-        new_entry, reply = apply(old_entry, command, now, cautious=cautious)
+        new_entry, reply = apply(old_entry, command, now, cautious=is_cautious(old_entry, command, now, since_loss))
         if new_entry is old_entry:
             return reply, False
         if isinstance(command, Renew) and new_entry is not None and (key, command.token) in self._in_snapshot:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
-from jmsclient.history.entries import Claim, Command, Complete, Reply, State
+from jmsclient.history.entries import Command, Complete, Reply, State, depends_on_loss
 from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, Transaction
@@ -92,7 +92,7 @@ class FailoverDetector:
         If a claim depends on the result, query the server in the claim's own transaction. No failover can then happen between
         the check and the claim.
         """
-        depends = any(isinstance(command, Claim) and not command.undeterred for command in commands)
+        depends = any(map(depends_on_loss, commands))
         if not (depends and self.enabled and self._supported) or (observation := self._inspect(driver)) is None:
             return self.known_loss_age
         if observation.mark.lost_at != self.lost_at:

@@ -17,7 +17,7 @@ COLUMNS = (
     "state, token, fencing_token, lease_until, attempt, started_at, updated_at, expires_at, made_over, left_by, "
     "outcome, reason, owner, body_hash, copies, version, decision, decided_by, decided_at"
 )
-COUNTED_STATE = f"CASE WHEN source = '{positions.SOURCE}' THEN '{positions.SOURCE}' ELSE state END"
+COUNTED_STATE = f"CASE WHEN source = '{positions.SOURCE}' OR state = '{State.RECORD.value}' THEN source ELSE state END"
 """The name under which `statistics` counts a row."""
 Key = tuple[str, str, str, str]
 """The primary key of an entry: namespace, trigger, source and id."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
-from jmsclient.history.entries import Claim
+from jmsclient.history.entries import Command, depends_on_loss
 from jmsclient.history.failures import history_error
 from jmsclient.history.sql.drivers import inherited
 from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, prepare
@@ -75,14 +75,14 @@ class SqliteConnection:
         """Return the store's time: the boot clock plus the file's offset (TR-43)."""
         return self._clock.now() + self._offset
 
-    def is_cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
-        """Return whether a data loss could explain why `claim` found no entry (TR-53).
+    def since_loss(self, connection: sqlite3.Connection, command: Command, now: float) -> float:
+        """Return the seconds since the last data loss, or infinity (TR-53).
 
-        The losses that other processes have recorded are queried only if they could change the result of the claim.
+        The losses that other processes have recorded are queried only if they could change the result of the command.
         """
-        if not claim.undeterred:
+        if depends_on_loss(command):
             self._lost_at = self._read_loss(connection)
-        return now < self._lost_at + claim.history_ttl
+        return now - self._lost_at
 
     @property
     def known_loss_age(self) -> float:

@@ -5,6 +5,7 @@ Each exchange is one IMMEDIATE transaction (TR-38) that survives a power failure
 
 from __future__ import annotations
 
+import math
 import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -14,7 +15,7 @@ from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.history.contract import OPERATION_TIMEOUT, ParkedMessage
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Reply, StoredEntry, apply
+from jmsclient.history.entries import Command, Complete, Entry, Park, Replace, Reply, StoredEntry, apply, is_cautious
 from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.drivers import Driver, driver_of
@@ -46,6 +47,7 @@ class SqliteHistory(PagedHistory):
     """
 
     durable = True
+    supports_records = True
 
     def __init__(
         self,
@@ -134,8 +136,9 @@ class SqliteHistory(PagedHistory):
         key = (self.namespace, command.trigger, command.source, command.id)
         now = self._parking_clock.next(now) if isinstance(command, Park) else now
         before = _read(connection, key, now)
-        cautious = before is None and isinstance(command, Claim) and self._file.is_cautious(connection, command, now)
-        after, reply = apply(before, command, now, cautious=cautious)
+        is_affected = before is None or isinstance(command, Replace)
+        since_loss = self._file.since_loss(connection, command, now) if is_affected else math.inf
+        after, reply = apply(before, command, now, cautious=is_cautious(before, command, now, since_loss))
         if after is before:
             return reply
         _WRITER.save(connection.execute, key, command, before=before, after=after, now=now)
