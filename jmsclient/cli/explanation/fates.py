@@ -24,6 +24,7 @@ from jmsclient.trigger.pipeline.plan import decide_read_ahead
 from jmsclient.trigger.policies.retries import is_interrupted_call
 
 BROKER = "the broker"
+TRANSACTION = "the handler's transaction"
 REDELIVERY_COUNT = 2
 
 
@@ -35,6 +36,8 @@ class Subject:
     grace: float | None
     default_read_ahead: DefaultReadAhead
     persistent: bool = True
+    has_queue_defaults: bool = True
+    """Whether the URL may lead to a broker whose queues can turn read ahead on."""
 
     def read_ahead(self) -> ReadAheadDecision:
         """Return the decision on a broker whose queues have no default of their own."""
@@ -44,7 +47,8 @@ class Subject:
     @property
     def may_read_ahead(self) -> bool:
         """Whether read ahead is on, or a queue's default can turn it on."""
-        return self.read_ahead().used or replace(self, default_read_ahead=DefaultReadAhead.YES).read_ahead().used
+        default = DefaultReadAhead.YES if self.has_queue_defaults else self.default_read_ahead
+        return self.read_ahead().used or replace(self, default_read_ahead=default).read_ahead().used
 
     @property
     def is_taken(self) -> bool:
@@ -93,7 +97,7 @@ def after_kill(subject: Subject) -> Fate:
         return unchecked_redelivery(subject).or_else(runs_again(subject.check_setting), BROKER)
     if not trigger.durable:  # the next process has a new history, which doubts a marked redelivery
         return decided(subject, classify_redelivery(subject, None, cautious=True), "history").or_else(runs_again("history"), BROKER)
-    setting = "the handler's transaction" if trigger.same_transaction else "abandoned"
+    setting = TRANSACTION if trigger.same_transaction else "abandoned"
     after_lease = decided(subject, classify_redelivery(subject, Entry(state=State.PROCESSING)), setting)
     if trigger.doubts_running_copies:
         return in_doubt(subject).or_else(after_lease, "whether its lease has ended")

@@ -135,6 +135,7 @@ class Sentence(Enum):
     OUTAGE_DOUBTED = "Even a new message is In Doubt, so {message} {fate}."
     LOSS_PARKED = "Parked messages are lost.", Consequence.LOST
     LOSS_OUTBOX = "So are the outbox's unsent messages.", Consequence.UNSENT
+    LOSS_HOLDS = "If a running worker finds Redis emptied, the trigger waits until you resume it.", Consequence.PAUSES
     LOSS_REPEAT = "Repeats run again.", Consequence.RUNS_AGAIN
     LOSS_REDELIVERY = "On a redelivery, {message} {fate}."
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import NamedTuple
 
 from jmsclient.cli.explanation import fates
@@ -16,6 +16,7 @@ from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.policies.resolver import doubts_duplicates
 from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
+from jmsclient.trigger.state.hold import hold_store_of
 
 DEFAULT_MAX_DELIVERIES = next(field.default for field in fields(Declaration) if field.name == "max_deliveries")
 _PAUSE = Risk(Mark.BLOCKS, "on_retry_failure")
@@ -99,7 +100,8 @@ def _handler_raises(subject: Subject) -> Iterator[Statement]:
 
 def _many_fail(subject: Subject) -> Iterator[Statement]:
     if (limit := subject.trigger.suspend_after) is not None:
-        yield say(Sentence.FAILURES_PAUSE, Risk(Mark.BLOCKS, "suspend_after"), count=limit)
+        causes = (_PAUSE,) if subject.trigger.is_limit_implied else ()
+        yield say(Sentence.FAILURES_PAUSE, *causes, Risk(Mark.BLOCKS, "suspend_after"), count=limit)
 
 
 def _handler_hangs(subject: Subject) -> Iterator[Statement]:
@@ -115,7 +117,7 @@ def _handler_hangs(subject: Subject) -> Iterator[Statement]:
     if subject.suspends:
         yield say(Sentence.HANG_PAUSES, _PAUSE)
     if trigger.same_transaction and not is_async(trigger.function):
-        yield say(Sentence.HANG_LOCKS, Risk(Mark.BLOCKS, "the handler's transaction"))
+        yield say(Sentence.HANG_LOCKS, Risk(Mark.BLOCKS, fates.TRANSACTION))
     if trigger.same_transaction and trigger.batch > 1:
         yield say(Sentence.HANG_SPLITS, _SPLIT)
 
@@ -127,7 +129,8 @@ def _cancellation(subject: Subject, timeout: float) -> Statement:
     if not is_tried_again(subject.trigger, HandlerTimeoutError(""), subject.retry.times):
         return Statement(Sentence.HANG_CANCELLED, failed, seconds=timeout)
     last_risks = (_PAUSE,) if subject.suspends else failed.risks
-    return say(Sentence.HANG_RETRIED, Risk(Mark.TWICE, "retry"), *last_risks, seconds=timeout)
+    rerun = Risk(Mark.TWICE, "retry" if subject.retry.times else "on_retry_failure")
+    return say(Sentence.HANG_RETRIED, rerun, *last_risks, seconds=timeout)
 
 
 def _invalid_body(subject: Subject) -> Iterator[Statement]:
@@ -177,12 +180,14 @@ def _history_loses_data(subject: Subject) -> Iterator[Statement]:
         cautious = not trigger.same_transaction  # the handler's own data was lost together with the entry
         noticed = fates.decided(subject, fates.classify_redelivery(subject, None, cautious=cautious), "history")
         yield Statement(Sentence.LOSS_REDELIVERY, noticed.or_else(fates.runs_again("history"), "the broker and the store"))
+    if hold_store_of(trigger) is not None:
+        yield say(Sentence.LOSS_HOLDS, Risk(Mark.BLOCKS, "history"))
 
 
 def _worker_stops(subject: Subject) -> Iterator[Statement]:
     grace = DEFAULT_GRACE if subject.grace is None else subject.grace
     killed = fates.after_kill(subject)
-    risks = tuple(Risk(risk.mark, "grace") for risk in killed.risks)
+    risks = (*(Risk(risk.mark, "grace") for risk in killed.risks), *killed.risks)
     discards = subject.trigger.destination.read_ahead_close_policy is ReadAheadClosePolicy.DELIVER_CURRENT
     if subject.is_taken and not discards and subject.grace is None:
         yield say(Sentence.STOP_DELIVERS_ALL, Risk(Mark.LOST, "readAheadAllowed"))
@@ -209,7 +214,8 @@ def _outgoing_messages(subject: Subject) -> Iterator[Statement]:
         if killed.outcomes == (Consequence.RUNS_AGAIN,):
             yield say(Sentence.SENT_AGAIN, Risk(Mark.TWICE, "transacted"))
         else:
-            yield say(Sentence.SENT_PERHAPS, Risk(Mark.LOST, "outbox"), Risk(Mark.TWICE, "transacted"))
+            losses = [Risk(Mark.LOST, setting) for setting in ("in_doubt", "outbox", "transacted")]
+            yield say(Sentence.SENT_PERHAPS, *losses, Risk(Mark.TWICE, "transacted"))
         return
     if trigger.transacted:
         yield say(Sentence.SENT_IN_TRANSACTION)
@@ -258,7 +264,8 @@ def _read_ahead(subject: Subject) -> Iterator[Statement]:
     elif subject.may_read_ahead:
         yield say(Sentence.READ_AHEAD_BY_QUEUE, loss)
     elif trigger.destination.read_ahead_allowed is not ReadAheadAllowed.YES:
-        yield say(Sentence.READ_AHEAD_OFF)
+        if subject.has_queue_defaults:
+            yield say(Sentence.READ_AHEAD_OFF)
     else:
         yield say(Sentence.READ_AHEAD_NEEDS_OPT_IN if decision.decided_by == "history" else Sentence.READ_AHEAD_REFUSED)
 
@@ -273,6 +280,11 @@ class Situation(NamedTuple):
     name: str
     title: str
     statements: Callable[[Subject], Iterator[Statement]]
+
+    def risks(self, subject: Subject) -> list[Risk]:
+        """Return the risks of a persistent message, and then those of a non-persistent one."""
+        subjects = (replace(subject, persistent=persistent) for persistent in (True, False))
+        return [risk for each in subjects for statement in self.statements(each) for risk in statement.fate.risks]
 
 
 SITUATIONS = (

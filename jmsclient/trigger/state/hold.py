@@ -64,7 +64,12 @@ class Hold:
             self._should_resume = True
 
 
+def hold_store_of(declaration: Declaration) -> HoldStore | None:
+    """Return the store of the trigger's hold, or None if its history has none or the trigger would also run without its history."""
+    return declaration.history.holds if declaration.history is not None and declaration.needs_history else None
+
+
 def hold_of(declaration: Declaration, clock: Clock) -> Hold | None:
-    """Return the trigger's hold, or None if its history has no holds or the trigger would also run without its history."""
-    store = declaration.history.holds if declaration.history is not None and declaration.needs_history else None
+    """Return the trigger's hold, or None if it cannot be held."""
+    store = hold_store_of(declaration)
     return None if store is None else Hold(store, declaration, clock)

@@ -712,6 +712,9 @@ UNSAID: dict[str, dict[Sentence, Provocation]] = {
 }
 """Further provocations of a situation, for a line that lacks their sentence. The line must still have the marks that they earn."""
 
+ONLY_ON_REDIS = {Sentence.LOSS_HOLDS}
+"""The sentences that `test_emptied_redis.py` proves, because the rig's histories keep no holds."""
+
 ONLY_ON_REAL_BROKERS = {
     Sentence.KILLED_WITH_BUFFER: "the embedded broker counts no delivery of a buffered message",
     Sentence.STOP_RETURNED: "the embedded broker counts no delivery of a returned message",

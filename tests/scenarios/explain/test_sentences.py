@@ -14,7 +14,7 @@ from jmsclient.cli.explanation.sentences import PHRASES, Sentence, say
 from jmsclient.cli.explanation.situations import SITUATIONS
 from jmsclient.options import DefaultReadAhead
 from tests.scenarios.explain.configurations import allowed_pairs, configurations, describe, pairs_of
-from tests.scenarios.explain.provocations import ONLY_ON_REAL_BROKERS, PROOFS, UNSAID
+from tests.scenarios.explain.provocations import ONLY_ON_REAL_BROKERS, ONLY_ON_REDIS, PROOFS, UNSAID
 from tests.scenarios.explain.rig import Rig
 
 QUICK_LINES = 2 * len(SITUATIONS)
@@ -101,6 +101,6 @@ def test_every_sentence_is_provoked(tmp_path):
         for statement in situation.statements(subject)
         if PROOFS.get(statement.sentence)
     ]
-    assert set(Sentence) - {statement.sentence for statement in statements} == set(ONLY_ON_REAL_BROKERS)
+    assert set(Sentence) - {statement.sentence for statement in statements} == {*ONLY_ON_REAL_BROKERS, *ONLY_ON_REDIS}
     certain_fates = [each.fate.outcomes for each in statements if "{fate}" in each.sentence.template]
     assert {outcomes[0] for outcomes in certain_fates if len(outcomes) == 1} == set(PHRASES)
