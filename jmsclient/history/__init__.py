@@ -22,6 +22,7 @@ from jmsclient.history.entries import (
 )
 from jmsclient.history.registry import open_history
 from jmsclient.history.sql.store import SqlHistory
+from jmsclient.history.steps import Step
 
 __all__ = [
     "Abandon",
@@ -45,6 +46,7 @@ __all__ = [
     "Sent",
     "SqlHistory",
     "State",
+    "Step",
     "open_history",
 ]
 

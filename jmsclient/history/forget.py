@@ -54,6 +54,12 @@ def forget(
         raise IllegalStateError(f"{id!r} of trigger {display_name(trigger)!r} is not completed: {advice}")
 
 
+def counts_as_new(history: DocumentHistory, trigger: str, key: str) -> bool:
+    """Return whether a key in its stored form has no entry, or only one that was forgotten."""
+    entries = history.lookup_many(trigger, [(key, source) for source in SOURCES])
+    return all(entry is None or entry.called == FORGOTTEN for entry in entries)
+
+
 def _advice(entry: Entry, command: Callable[[str], str]) -> str:
     """Describe the state of an entry that is not completed, and which command the operator should use instead."""
     match entry.state:

@@ -1,6 +1,6 @@
 """Stores what a resolver found, and why it was asked, inside the parked copy of the message that it did not decide.
 
-The text of a handler's `InDoubtError` is stored in the same way, with the reason `handler`.
+The text of a handler's `InDoubtError` is stored in the same way, with the reason `handler` or `step`.
 
 The envelope header's optional key `resolver` holds the note. For a join set, the first member holds it. Decoding an envelope drops
 the key, so it reaches no handler and no copy of the message.
@@ -32,6 +32,8 @@ class DoubtNote:
     """The In Doubt reason that led to a resolver's call, such as `abandoned`. None for a handler."""
     text: str | None
     """The explanation or error. It is untrusted, so escape it for display."""
+    ledger_key: str | None = None
+    """The key of the message's recorded steps, if its parked id does not show that key."""
 
 
 def storable_text(text: str | None) -> str | None:
@@ -44,7 +46,7 @@ def storable_text(text: str | None) -> str | None:
 
 def with_note(envelope: bytes, source: str | None, note: DoubtNote | None) -> bytes:
     """Return the parked `envelope` with `note` in place of any earlier note. `source` is the source of its id."""
-    fields = None if note is None else asdict(note)
+    fields = None if note is None else {name: value for name, value in asdict(note).items() if value or name != "ledger_key"}
     if source != SET_SOURCE:
         return replace_doubt_note(envelope, fields)
     first, *others = split_frames(envelope)

@@ -1,0 +1,78 @@
+"""Shows and decides the recorded steps of a message, for the commands `in-doubt` and `history` (TR-90)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from jmsclient.cli.output import echo
+from jmsclient.destination import with_display_names
+from jmsclient.history.step_decisions import NO_RESULT, decide_step
+from jmsclient.trigger.policies.in_doubt_text import FINISHED_STEPS_TEXT, STEP_DECISIONS_TEXT, WAIT_ADVICE
+
+if TYPE_CHECKING:
+    from jmsclient.history import DocumentHistory, ParkedMessage, Step
+
+JSON_FIELDS = ("name", "state", "result", "at", "decided_by", "note")
+
+
+def step_fields(steps: Sequence[Step], form: str) -> dict[str, Any]:
+    """Return the output fields for a message's steps."""
+    if form == "json":
+        return {"steps": [{name: getattr(step, name) for name in JSON_FIELDS} for step in steps]} if steps else {}
+    return {f"step {step.name}": _describe(step) for step in steps}
+
+
+def _describe(step: Step) -> str:
+    parts = [step.state.replace("_", " "), f"started {datetime.fromtimestamp(step.at, UTC):%Y-%m-%d %H:%M:%S} UTC"]
+    if step.result is not None:
+        parts.append(f"result {json.dumps(step.result, ensure_ascii=False)}")
+    if step.decided_by is not None:
+        parts.append(f"decided by {step.decided_by}")
+    return ", ".join(parts) + (f"; it {step.note}" if step.note else "")
+
+
+def step_advice(steps: Sequence[Step], *, otherwise: list[str]) -> list[str]:
+    """Return the lines that explain the decisions about a parked message. `otherwise` applies unless a step is unfinished."""
+    unfinished = [step for step in steps if step.state == "unfinished"]
+    if not unfinished:
+        return [*otherwise, FINISHED_STEPS_TEXT] if steps else otherwise
+    results = [f"--done for the step {step.name} also needs its result: --result JSON." for step in unfinished if step.needs_result]
+    return [WAIT_ADVICE, *STEP_DECISIONS_TEXT, *results]
+
+
+def decide_steps(
+    history: DocumentHistory,
+    messages: Sequence[ParkedMessage],
+    *,
+    done: bool,
+    by: str,
+    name: str | None,
+    result: str | None,
+    dry_run: bool,
+) -> int:
+    """Record whether a step of each message happened, and return the exit code. `result` is JSON."""
+    value = NO_RESULT if result is None else _parse_result(result)
+    decide = partial(decide_step, history, done=done, by=by, name=name, result=value)
+    unique = {(parked.trigger, parked.source, parked.id): parked for parked in messages}.values()
+    for parked in unique:  # a mistake fails the command before any step is decided
+        decide(parked, dry_run=True)
+    verdict = f"{'would be' if dry_run else 'is'} {'done' if done else 'not done'}, decided by {by}"
+    for parked in unique:
+        decision = decide(parked, dry_run=dry_run)
+        echo(f"{with_display_names(parked.trigger)} {parked.id}: step {decision.name} {verdict}")
+        if decision.remaining:
+            echo(f"it stays parked until these steps are decided too: {', '.join(decision.remaining)}")
+    return 0
+
+
+def _parse_result(text: str) -> object:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise click.UsageError(f"--result must be JSON; text needs both pairs of quotes, as in '\"paid\"': {error}") from error

@@ -1,0 +1,138 @@
+"""Reads a message's recorded steps, and applies an operator's decisions to them (TR-90)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from jmsclient.errors import ConfigurationError, IllegalStateError
+from jmsclient.history.commands import State
+from jmsclient.history.ids import SOURCES
+from jmsclient.history.results import ParkedMessage
+from jmsclient.history.steps import KIND, UNFINISHED_TTL, Ledger, Step, StoredStep, as_stored, parked_ledger_key
+
+if TYPE_CHECKING:
+    from jmsclient.history.contract import DocumentHistory
+
+NO_RESULT: Any = ...
+"""Stands for a decision without a result, because None is a possible result."""
+ERASED_TTL = 86400.0
+
+
+class StepDecision(NamedTuple):
+    """The name of the decided step, and the unfinished steps for which its message stays parked."""
+
+    name: str
+    remaining: list[str]
+
+
+def read_ledger(history: DocumentHistory, trigger: str, key: str | None) -> Ledger:
+    """Return the ledger of a key, which is empty if the history has none."""
+    if key is None or not history.supports_records:
+        return Ledger()
+    return Ledger.of(history.lookup_many(trigger, [(key, KIND)])[0])
+
+
+def read_steps(history: DocumentHistory, trigger: str, key: str | None) -> list[Step]:
+    """Return the steps of a key, in the order of their first start."""
+    return [step.to_step(name) for name, step in read_ledger(history, trigger, key).steps.items()]
+
+
+def steps_of(history: DocumentHistory, parked: ParkedMessage) -> list[Step]:
+    """Return the steps of a parked message."""
+    return read_steps(history, parked.trigger, parked_ledger_key(parked))
+
+
+def decide_step(
+    history: DocumentHistory,
+    parked: ParkedMessage,
+    *,
+    done: bool,
+    by: str,
+    name: str | None = None,
+    result: object = NO_RESULT,
+    started_at: float | None = None,
+    dry_run: bool = False,
+) -> StepDecision:
+    """Record whether a parked message's step happened. Unless another step is unfinished, also decide the message as New.
+
+    `started_at` is the `Step.at` that the person has checked. The decision is refused if the step has started again since.
+    """
+    if not by:
+        raise ConfigurationError("by='': specify who decides; the name is stored with the step")
+    if not done and result is not NO_RESULT:
+        raise ConfigurationError("a step that did not happen has no result")
+    key = parked_ledger_key(parked)
+    ledger = read_ledger(history, parked.trigger, key)  # first, so that the write fails if a worker starts after the next check
+    name = _chosen_step(ledger, parked.id, name)
+    assert key is not None
+    _check_no_worker(history, parked.trigger, key, (parked.id, parked.source))
+    step = ledger.steps[name]
+    if started_at not in (None, step.at):
+        raise IllegalStateError(f"step {name!r} of {parked.id!r} has started again; check that attempt before you decide")
+    decided = _as_done(step, name, result) if done else _as_not_done(step, name)
+
+    def change(ledger: Ledger) -> Ledger:
+        return ledger.with_step(name, decided._replace(decided_by=by))
+
+    remaining = change(ledger).unfinished
+    if not dry_run:
+        _write(history, parked.trigger, key, ledger, change, UNFINISHED_TTL)
+        if not remaining:
+            history.decide(parked.trigger, parked.id, "new", by, source=parked.source)
+    return StepDecision(name, remaining)
+
+
+def erase_steps(history: DocumentHistory, trigger: str, key: str) -> None:
+    """Erase the steps of a key, so that its next run calls them again. Raises IllegalStateError while a worker holds the key."""
+    ledger = read_ledger(history, trigger, key)
+    _check_no_worker(history, trigger, key)
+    _write(history, trigger, key, ledger, lambda ledger: replace(ledger, steps={}, has_gaps=False), ERASED_TTL)
+
+
+def _chosen_step(ledger: Ledger, id_: str, name: str | None) -> str:
+    if name is not None:
+        if name not in ledger.steps:
+            raise IllegalStateError(f"{id_!r} has no step {name!r}; its steps are: {', '.join(ledger.steps) or 'none'}")
+        return name
+    if not ledger.unfinished:
+        raise IllegalStateError(f"{id_!r} has no unfinished step; deciding it as New runs its handler, which skips finished steps")
+    if len(ledger.unfinished) > 1:
+        raise ConfigurationError(f"{id_!r} has several unfinished steps ({', '.join(ledger.unfinished)}); name one, as with --step")
+    return ledger.unfinished[0]
+
+
+def _check_no_worker(history: DocumentHistory, trigger: str, key: str, *other_ids: tuple[str, str]) -> None:
+    for entry in history.lookup_many(trigger, {*other_ids, *((key, source) for source in SOURCES)}):
+        if entry is not None and entry.state in (State.PROCESSING, State.RETRYING) and entry.lease_alive:
+            raise IllegalStateError(f"a worker is running {key!r}, so its steps cannot be changed now")
+
+
+def _as_done(step: StoredStep, name: str, result: object) -> StoredStep:
+    if step.state == "done" and step.decided_by is None:
+        raise IllegalStateError(f"step {name!r} has finished and recorded its result; decide the message as New to continue")
+    if result is NO_RESULT:
+        if step.needs_result and step.state != "done":
+            raise ConfigurationError(f"the function of step {name!r} returns a result; give it, as with --result JSON")
+        result = step.result
+    try:
+        return StoredStep("done", step.at, as_stored(result), needs_result=step.needs_result)
+    except ValueError as error:
+        raise ConfigurationError(f"the result cannot be stored: {error}") from error
+
+
+def _as_not_done(step: StoredStep, name: str) -> StoredStep:
+    if step.to_step(name).has_returned:
+        raise IllegalStateError(f"the function of step {name!r} has returned, so the step happened")
+    return StoredStep("not_done", step.at, needs_result=step.needs_result)
+
+
+def _write(
+    history: DocumentHistory, trigger: str, key: str, ledger: Ledger, change: Callable[[Ledger], Ledger], ttl: float
+) -> None:
+    [reply] = history.exchange([change(ledger).replacement(trigger, key, ttl=ttl)])
+    if reply.cautious:  # the write would hide that the ledger is older than a data loss
+        [reply] = history.exchange([change(ledger.after_loss()).replacement(trigger, key, ttl=ttl, caution=0.0)])
+    if not reply.done:
+        raise IllegalStateError(f"the steps of {key!r} have just changed; look at them again")

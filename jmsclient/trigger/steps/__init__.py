@@ -1,0 +1,1 @@
+"""The recorded steps of `Delivery.once`. Read `rules.py` first."""
