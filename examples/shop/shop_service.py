@@ -1,11 +1,12 @@
-"""Follow prices and telemetry, charge each order once, and send its receipt. See jmsclient.toml."""
+"""Follow prices and telemetry, charge each order once, and book each return once. See jmsclient.toml."""
 
 from dataclasses import dataclass
 from pathlib import Path
 
-from jmsclient import Delivery, InDoubtError, Status, TransientError, Worker
+from jmsclient import Delivery, Status, TransientNoEffectError, Worker
 
 PAYMENTS = Path("payments")  # stands in for a payment provider: one file per order
+RETURNS = Path("returns")  # the shop's own records: one file per returned order
 
 worker = Worker(name="shop")
 
@@ -32,30 +33,32 @@ def show_reading(reading: str) -> None:
 
 @worker.trigger("orders")
 def charge(order: Order, delivery: Delivery) -> None:
-    state = payment_state(order)  # an earlier run may have charged it
-    if state is None:
-        pay(order)
-    elif state != "paid":
-        raise TransientError("the payment is pending")
+    delivery.once("pay", pay, order)
     delivery.send("receipts", order, properties={"uuid": f"receipt-{order.id}"})
 
 
 def pay(order: Order) -> None:
-    PAYMENTS.mkdir(exist_ok=True)
-    payment = PAYMENTS / str(order.id)
     try:
-        payment.write_text("pending")
-        report("charged", order.cents, "cents for order", order.id)
-        payment.write_text("paid")
-    except OSError as error:  # as after a timeout, a retry could charge again
-        raise InDoubtError(f"the charge may have been made: {error!r}") from error
-
-
-def is_payment_clear(order: Order) -> Status:
-    """Decide on an order after a crash. A missing payment may still be on its way, and a Duplicate would need a person."""
-    return Status.NEW if payment_state(order) == "paid" else Status.IN_DOUBT
-
-
-def payment_state(order: Order) -> str | None:
+        PAYMENTS.mkdir(exist_ok=True)
+    except OSError as error:  # like a refused connection; any later error parks the order
+        raise TransientNoEffectError("the provider cannot be reached") from error
     payment = PAYMENTS / str(order.id)
-    return payment.read_text() if payment.is_file() else None
+    payment.write_text("pending")
+    report("charged", order.cents, "cents for order", order.id)
+    payment.write_text("paid")
+
+
+@worker.trigger("returns")
+def book_return(order: Order) -> None:
+    RETURNS.mkdir(exist_ok=True)
+    with (RETURNS / str(order.id)).open("x") as record:  # fails if the file exists, like a unique key
+        record.write("booked")
+    report("booked the return of order", order.id)
+
+
+def was_booked(order: Order) -> Status:
+    """Decide on a return after a crash. New is safe, because `book_return` cannot create a second record."""
+    record = RETURNS / str(order.id)
+    if not record.exists():
+        return Status.NEW
+    return Status.DUPLICATE if record.read_text() == "booked" else Status.IN_DOUBT

@@ -3,11 +3,11 @@
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import fakeredis
 import pytest
-from shop_service import PAYMENTS, charge, pay, worker
+from shop_service import PAYMENTS, RETURNS, book_return, charge, pay, worker
 
 from jmsclient import AcknowledgeMode, connect
 from jmsclient.history import RedisHistory
@@ -20,7 +20,6 @@ ORDER = {"id": 17, "cents": 900}
 def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("JMSCLIENT_CONFIG", str(Path(__file__).with_name("jmsclient.toml")))
     monkeypatch.chdir(tmp_path)
-    PAYMENTS.mkdir()
 
 
 @pytest.fixture
@@ -55,28 +54,37 @@ def test_a_duplicate_is_skipped(jms: Jms, history: RedisHistory, report: Mock) -
 
 
 @pytest.mark.parametrize(
-    ("payment", "receipts", "parked"),
-    [(None, 0, 1), ("paid", 1, 0), ("pending", 0, 1)],
-    ids=["missing", "paid", "pending"],
+    ("record", "calls", "parked"), [(None, 1, 0), ("booked", 0, 0), ("", 0, 1)], ids=["New", "Duplicate", "In Doubt"]
 )
 def test_the_resolver_decides_after_a_crash(
-    jms: Jms, history: RedisHistory, report: Mock, payment: str | None, receipts: int, parked: int
+    jms: Jms, history: RedisHistory, report: Mock, record: str | None, calls: int, parked: int
 ) -> None:
-    # A killed worker leaves a claim whose lease runs out, and perhaps a payment.
-    history.claim("queue:///orders", "17", source="key", lease=0.001)
-    if payment:
-        (PAYMENTS / "17").write_text(payment)
+    # A killed worker leaves a claim whose lease runs out, and perhaps a record.
+    history.claim("queue:///returns", "17", source="key", lease=0.001)
+    if record is not None:
+        RETURNS.mkdir()
+        (RETURNS / "17").write_text(record)
     jms.run(worker, history=history)
-    jms.send("orders", ORDER)
+    jms.send("returns", ORDER)
     jms.settled()
-    assert (report.call_count, len(jms.messages("receipts")), len(jms.in_doubt)) == (0, receipts, parked)
+    assert (report.call_count, len(jms.in_doubt)) == (calls, parked)
 
 
-def test_a_pending_payment_is_not_charged_again(jms: Jms, history: RedisHistory, report: Mock) -> None:
-    (PAYMENTS / "17").write_text("pending")
+def test_a_person_finishes_an_order_whose_payment_got_no_answer(jms: Jms, history: RedisHistory, report: Mock) -> None:
+    report.side_effect = TimeoutError("no answer")
     jms.run(worker, history=history)
     jms.send("orders", ORDER)
-    assert (len(jms.dead_letters), report.call_count, jms.messages("receipts")) == (1, 0, [])
+    assert [parked.reason for parked in jms.in_doubt] == ["step"]
+    history.decide_step("queue:///orders", "17", done=True, by="operator")
+    assert (jms.receive("receipts").body, report.call_count) == (ORDER, 1)
+
+
+def test_a_payment_waits_for_an_unreachable_provider(jms: Jms, report: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shop_service.PAYMENTS", provider := MagicMock())
+    provider.mkdir.side_effect = [ConnectionRefusedError, None]
+    jms.run(worker)
+    jms.send("orders", ORDER)
+    assert (jms.receive("receipts").body, report.call_count) == (ORDER, 1)
 
 
 def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report: Mock) -> None:
@@ -89,7 +97,7 @@ def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report
     def check(scenario: Jms) -> None:
         receipts = {receipt.properties["uuid"] for receipt in scenario.messages("receipts")}
         if scenario.in_doubt:  # a person decides
-            assert not payment.exists() or payment.read_text() == "pending"
+            assert [parked.reason for parked in scenario.in_doubt] == ["step"]
             assert report.call_count <= 1
             assert not receipts
         else:
@@ -97,6 +105,18 @@ def test_a_crash_at_any_line_charges_once_and_sends_the_receipt(jms: Jms, report
             assert receipts == {"receipt-17"}  # it may repeat, but under one uuid
 
     jms.crash_everywhere(worker, [("orders", ORDER)], prepare=prepare, check=check, inside=[charge, pay])
+
+
+def test_a_crash_at_any_line_books_a_return_or_parks_it(jms: Jms, report: Mock) -> None:
+    record = RETURNS / "17"
+
+    def check(scenario: Jms) -> None:
+        assert not scenario.dead_letters
+        assert scenario.in_doubt or record.read_text() == "booked"
+
+    jms.crash_everywhere(
+        worker, [("returns", ORDER)], prepare=lambda: record.unlink(missing_ok=True), check=check, inside=[book_return]
+    )
 
 
 def test_a_redelivered_price_is_shown(jms: Jms, history: RedisHistory, report: Mock) -> None:

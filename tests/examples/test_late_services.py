@@ -53,7 +53,7 @@ def test_shop_charges_once(jms: Jms, load: Load, loses_answers: bool) -> None:
 def test_shop_parks_a_charge_without_an_answer(jms: Jms, load: Load) -> None:
     shop = load("shop/shop_service.py")
     shop.PAYMENTS = LateFiles(loses_answers=True)
-    assert parked_reasons(jms, shop.worker, "orders", {"id": 17, "cents": 900}) == ["handler"]
+    assert parked_reasons(jms, shop.worker, "orders", {"id": 17, "cents": 900}) == ["step"]
 
 
 @with_and_without_answers

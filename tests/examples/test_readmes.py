@@ -13,7 +13,6 @@ import psycopg
 import pytest
 
 from jmsclient import connect
-from jmsclient.history import open_history
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore
 from tests.support.brokers.other_clients import StompProgram, run_proton
@@ -149,9 +148,8 @@ def test_shop(follow, broker, tmp_path, request):
         assert serve(*shell.output).count("charged 900") == 1
 
         shell.run("export JMSCLIENT_HISTORY", "export JMSCLIENT_URL")
-        (shell.directory / "payments/17").write_text("pending")
-        with open_history(f"sqlite:{shell.directory}/history.db", namespace="shop") as history:
-            history.claim("queue:///orders", "17", source="key", lease=0.001)  # as a crash leaves it
+        (payment := shell.directory / "payments/17").unlink()
+        payment.mkdir()  # makes the payment fail with an unknown outcome
         serve(*shell.output[:2], "is In Doubt")
         assert re.search(r"orders +17 ", shell.run("jmsclient in-doubt list"))
         assert PASSED.search(shell.run("pip install pytest", "pytest"))

@@ -119,6 +119,8 @@ def test_readme_commands_run_the_shop_through_a_kill_and_a_restart(shell, server
     os.mkfifo(pipe)  # blocks the handler of this order, so that the kill interrupts it
     assert send(100, 200).wait(TIMEOUT) == 0
     wait_for(lambda: 149 in charged() and server.execute("XLEN", "queue:///orders") == 50)
+    with open_history(server.url, namespace="shop") as history:
+        wait_for(lambda: history.steps("queue:///orders", "150"))
     worker.kill()
     worker.wait()
     pipe.unlink()
@@ -131,9 +133,9 @@ def test_readme_commands_run_the_shop_through_a_kill_and_a_restart(shell, server
     assert shell(f"{in_shop}jmsclient send prices 'tea 450' --non-persistent").wait(TIMEOUT) == 0
     wait_for(lambda: "tea 450" in log() and server.execute("XLEN", "queue:///orders") == 0)
     with open_history(server.url, namespace="shop") as history:
-        parked = {int(message.id) for message in history.in_doubt()}  # the resolver found no payment for these
+        parked = {int(message.id) for message in history.in_doubt()}  # their payment has no recorded end
     assert 150 in parked
-    assert shell(f"{in_shop}jmsclient in-doubt decide --all --new --yes").wait(TIMEOUT) == 0, log()
+    assert shell(f"{in_shop}jmsclient in-doubt decide {' '.join(map(str, parked))} --not-done").wait(TIMEOUT) == 0, log()
     wait_for(lambda: parked <= set(charged()))
     worker.send_signal(signal.SIGTERM)
     assert worker.wait(TIMEOUT) == 0

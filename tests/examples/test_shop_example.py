@@ -30,21 +30,21 @@ def url(request, tmp_path_factory):
             yield broker.url
 
 
-def test_service_prints_what_the_readme_shows_and_parks_a_pending_payment(url, redis_url, tmp_path):
+def test_service_prints_what_the_readme_shows_and_parks_a_half_booked_return(url, redis_url, tmp_path):
     namespace = uuid4().hex
     shutil.copy(FOLDER / "jmsclient.toml", tmp_path)
     service = (FOLDER / "shop_service.py").read_text(encoding="utf-8")
     (tmp_path / "shop_service.py").write_text(service.replace('name="shop"', f'name="{namespace}"'), encoding="utf-8")
-    (tmp_path / "payments").mkdir()
-    (tmp_path / "payments" / "18").write_text("pending")
+    (tmp_path / "returns").mkdir()
+    (tmp_path / "returns" / "18").touch()
     variables = {"JMSCLIENT_HISTORY": redis_url, "JMSCLIENT_CONFIG": str(tmp_path / "jmsclient.toml")}
     with open_history(redis_url, namespace=namespace) as history, Deployment(url, tmp_path, **variables) as deployment:
-        history.claim("queue:///orders", "18", source="key", lease=0.001)
+        history.claim("queue:///returns", "18", source="key", lease=0.001)
         worker = deployment.start("-m", "jmsclient", "run", "shop_service:worker")
         deployment.wait_for(lambda: deployment.log.read_text().count("Read ahead is used") == 2)
-        for arguments in [*SENDS, ["send", "orders", '{"id": 18, "cents": 100}']]:
+        for arguments in [*SENDS, ["send", "returns", '{"id": 18, "cents": 100}']]:
             deployment.cli(*arguments)
-        deployment.wait_for(history.in_doubt)
+        deployment.wait_for(lambda: history.in_doubt() and OUTPUT[-1] in deployment.log.read_text())
         deployment.stop(worker, signal.SIGTERM)
         assert [parked.id for parked in history.in_doubt()] == ["18"]
     assert re.findall(r"^(?:price|reading|charged) .*", deployment.log.read_text(), re.MULTILINE) == OUTPUT
