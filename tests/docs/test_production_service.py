@@ -1,8 +1,11 @@
-"""The service of docs/tutorial/production-service.md buys each label once and loses no message, whatever the carrier does."""
+"""The service of docs/tutorial/production-service.md repeats no call and loses no message, whatever the carrier does."""
 
 from __future__ import annotations
 
+import asyncio
+import re
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType
@@ -14,7 +17,7 @@ from jmsclient import Status
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.testing import Jms
 from tests.support.cli import CommandLine, jmsclient  # noqa: F401  a fixture
-from tests.support.docs import ROOT, block_of, blocks, load_block, load_program
+from tests.support.docs import ROOT, block_of, blocks, load_program
 from tests.support.late_provider import LateProvider, Reaction
 from tests.support.pytest_runner import run_pytest
 from tests.support.waiting import wait_until
@@ -23,73 +26,108 @@ pytestmark = pytest.mark.slow
 
 PAGE = "docs/tutorial/production-service.md"
 TRIGGER = "queue:///shipments"
-BOUGHT = Reaction(state="bought")
+BOUGHT, BOOKED = Reaction(state='{"reference": "L17"}'), Reaction(state='{"reference": "P17"}')
+SHIPPED = {"id": 17, "label": "L17", "pickup": "P17"}
+STEPS = {"buy": ("/labels", BOUGHT, "L17"), "book": ("/pickups", BOOKED, "P17")}
 UNCLEAR = {
-    "timeout": Reaction(httpx2.ReadTimeout("no answer"), "bought", is_late=True),
-    "cut": Reaction(httpx2.ReadError("cut"), "bought", is_late=True),
-    **{str(status): Reaction(status, "bought", is_late=True) for status in (409, 502, 503, 504)},
+    "timeout": {"answer": httpx2.ReadTimeout("no answer")},
+    "cut": {"answer": httpx2.ReadError("cut")},
+    "html": {"text": "<html>"},
+    "redirect": {"answer": 303},
+    **{str(status): {"answer": status} for status in (409, 500, 503)},
 }
-UNCLEAR_WITHOUT_A_KEY = UNCLEAR | {
-    "500": Reaction(500, "bought", is_late=True),
-    "html": Reaction(200, "bought", text="<html>", is_late=True),
-    "never arrived": Reaction(httpx2.ReadTimeout("no answer"), None),
-}
+each_step = pytest.mark.parametrize("step", STEPS)
 
 
-class Carrier(LateProvider):
-    """Adds an outage, in which every request gets the answer or error `outage`. It ends at the second health check."""
+class Carrier:
+    """Has one provider for labels and one for pickups. `reactions` come first for the call of `step`, which then succeeds."""
 
-    outage: int | Exception | None = None
-    health_checks = 0
-    """Only a suspended trigger makes them."""
+    def __init__(self, step: str = "buy", *reactions: Reaction) -> None:
+        self.path = STEPS[step][0]
+        self.providers = {
+            path: LateProvider(*(reactions if path == self.path else ()), success) for path, success, _ in STEPS.values()
+        }
+        self.outage: Exception | int | None = None
+        """What the call of `step` gets until the second health check."""
+        self.health_checks = 0
+        """Only a suspended trigger makes them."""
+        self.hangs = False
+        self.is_hanging, self.is_released = threading.Event(), threading.Event()
 
-    def _respond(self, request: httpx2.Request) -> httpx2.Response:
+    @property
+    def effects(self) -> list[list[int]]:
+        return [provider.charges for provider in self.providers.values()]
+
+    @property
+    def posts(self) -> int:
+        return self.providers[self.path].posts
+
+    def clear(self) -> None:
+        for provider in self.providers.values():
+            provider.clear()
+
+    def respond(self, request: httpx2.Request) -> httpx2.Response:
+        answer = self._answer(request)
+        if self._starts_hanging(request):
+            assert self.is_released.wait(30)
+        return answer
+
+    async def respond_async(self, request: httpx2.Request) -> httpx2.Response:
+        answer = self._answer(request)
+        await asyncio.sleep(30 if self._starts_hanging(request) else 0)
+        return answer
+
+    def _starts_hanging(self, request: httpx2.Request) -> bool:
+        if hangs := self.hangs and request.url.path == self.path:
+            self.is_hanging.set()
+        return hangs
+
+    def _answer(self, request: httpx2.Request) -> httpx2.Response:
         if request.url.path == "/status":
             self.health_checks += 1
             if self.health_checks > 1:
                 self.outage = None
-                return httpx2.Response(200)
+            return httpx2.Response(200 if self.outage is None else 503)
+        if self.outage is None or request.url.path != self.path:
+            return self.providers[request.url.path].respond(request)
         if isinstance(self.outage, Exception):
             raise self.outage
-        return super()._respond(request) if self.outage is None else httpx2.Response(self.outage)
+        return httpx2.Response(self.outage)
 
 
-class SkippedTime:
-    """Replaces the module `time` in the handler, whose polling then takes no real time."""
-
-    now = 0.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def sleep(self, seconds: float) -> None:
-        self.now += seconds
+def as_async(text: str) -> str:
+    """Make the changes that the page lists for asyncio."""
+    text = re.sub(r"^def (post|ship)\(", r"async \g<0>", text, flags=re.MULTILINE)
+    return re.sub(r"= (client\.|delivery\.once)", r"= await \1", text).replace("httpx2.Client", "httpx2.AsyncClient")
 
 
-Build = Callable[..., ModuleType]
+Build = Callable[[Carrier], ModuleType]
+
+
+@pytest.fixture(params=[str, as_async], ids=["plain", "async"])
+def style(request: pytest.FixtureRequest) -> Callable[[str], str]:
+    return request.param
 
 
 @pytest.fixture
-def build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Build:
-    """Return a function that loads `app.py` with a carrier. With `has_key`, it makes the changes of the page's step 3."""
+def build(style: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Build:
+    """Return a function that loads `app.py` with a carrier."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
-    def load(carrier: Carrier, *, has_key: bool = False) -> ModuleType:
-        client = load_block(PAGE, "carrier.py", tmp_path)
-        client.client.close()
-        client.client = carrier.client()
-        monkeypatch.setitem(sys.modules, "carrier", client)
-        text = block_of(PAGE, "app.py")
-        if has_key:
-            client.buy = load_block(PAGE, "with_key.py", tmp_path).buy
-            text = text.replace("resolver=has_label", 'in_doubt="run"')
-        (tmp_path / "app.py").write_text(text, encoding="utf-8")
-        app = load_program(tmp_path / "app.py")
-        app.time = SkippedTime()
-        return app
+    def load(name: str) -> ModuleType:
+        (tmp_path / name).write_text(style(block_of(PAGE, name)), encoding="utf-8")
+        return load_program(tmp_path / name)
 
-    return load
+    def build(carrier: Carrier) -> ModuleType:
+        module = load("carrier.py")
+        transport = httpx2.MockTransport(carrier.respond_async if style is as_async else carrier.respond)
+        module.client = type(module.client)(base_url="http://carrier.test", transport=transport)
+        monkeypatch.setattr(httpx2, "get", lambda url, timeout: carrier.respond(httpx2.Request("GET", url)))
+        monkeypatch.setitem(sys.modules, "carrier", module)
+        return load("app.py")
+
+    return build
 
 
 @pytest.fixture
@@ -109,140 +147,134 @@ def handle(jms: Jms, *numbers: int) -> None:
         jms.settled()
 
 
-def labels(jms: Jms) -> set[str]:
-    return {label.properties["uuid"] for label in jms.messages("labels")}
+def shipped(jms: Jms) -> set[str]:
+    return {message.properties["uuid"] for message in jms.messages("shipped")}
 
 
-def test_own_test_passes_and_the_commands_find_the_service(jmsclient: CommandLine) -> None:  # noqa: F811
+def assert_shipped_once(jms: Jms, carrier: Carrier) -> None:
+    assert (jms.receive("shipped").body, carrier.effects) == (SHIPPED, [[17], [17]])
+
+
+def test_own_test_passes_and_the_commands_find_the_service(jmsclient: CommandLine, style: Callable[[str], str]) -> None:  # noqa: F811
     for block in blocks(ROOT / PAGE):
         if block.file is not None:
-            jmsclient.write(block.file, block.text)
+            jmsclient.write(block.file, style(block.text))
     assert "= 1 passed" in run_pytest(jmsclient.folder)
     explained = jmsclient("explain", "feeds:worker")
     assert explained.returncode == 0, explained.stderr
     assert [name for name in ("shipments", "positions", "depots") if name not in explained.stdout] == []
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["prompt", "late"])
-@pytest.mark.parametrize(("has_key", "expected"), [(False, {"completed", "parked"}), (True, {"completed"})], ids=["lookup", "key"])
-def test_crash_never_buys_twice(jms: Jms, build: Build, has_key: bool, expected: set[str], is_late: bool) -> None:
-    carrier, outcomes = Carrier(Reaction(state="bought", is_late=is_late)), set()
-    app = build(carrier, has_key=has_key)
+def test_crash_repeats_no_call_and_parks_only_inside_a_step(jms: Jms, build: Build) -> None:
+    carrier, outcomes = Carrier(), set()
+    app = build(carrier)
 
     def check(scenario: Jms) -> None:
-        assert len(carrier.charges) <= 1, "bought twice"
-        assert scenario.in_doubt or (carrier.charges, labels(scenario)) == ([17], {"label-17"})
-        outcomes.add("parked" if scenario.in_doubt else "completed")
+        assert max(map(len, carrier.effects)) <= 1, "called twice"
+        assert scenario.in_doubt or (carrier.effects, shipped(scenario)) == ([[17], [17]], {"shipped-17"})
+        outcomes.update([parked.reason for parked in scenario.in_doubt] or ["completed"])
 
-    jms.crash_everywhere(app.worker, [("shipments", shipment(17))] * 2, prepare=carrier.clear, check=check, inside=[app.ship])
-    assert outcomes == expected
+    messages = [("shipments", shipment(17))] * 2
+    jms.crash_everywhere(app.worker, messages, prepare=carrier.clear, check=check, inside=[app.ship, app.carrier.post])
+    assert outcomes == {"completed", "step"}
 
 
-@pytest.mark.parametrize("reaction", UNCLEAR_WITHOUT_A_KEY.values(), ids=UNCLEAR_WITHOUT_A_KEY.keys())
-def test_unclear_purchase_is_parked_and_deciding_new_completes_it(
-    jms: Jms, build: Build, history: DocumentHistory, reaction: Reaction
+@each_step
+@pytest.mark.parametrize("failure", UNCLEAR.values(), ids=UNCLEAR.keys())
+def test_unclear_call_is_parked_and_done_completes_it(
+    jms: Jms, build: Build, history: DocumentHistory, step: str, failure: dict[str, object]
 ) -> None:
-    carrier = Carrier(reaction, BOUGHT)
+    _, success, reference = STEPS[step]
+    carrier = Carrier(step, Reaction(state=success.state, **failure))
     jms.run(build(carrier).worker, history=history)
     handle(jms, 17)
-    assert ([parked.reason for parked in jms.in_doubt], carrier.posts, labels(jms)) == (["handler"], 1, set())
+    assert ([parked.reason for parked in jms.in_doubt], carrier.posts, shipped(jms)) == (["step"], 1, set())
 
-    carrier.catch_up()
-    history.decide(TRIGGER, "17", Status.NEW, by="operator")
+    history.decide_step(TRIGGER, "17", done=True, result=reference, by="operator")
 
-    assert jms.receive("labels").body == shipment(17)
-    assert carrier.charges == [17]
+    assert_shipped_once(jms, carrier)
+    assert carrier.health_checks == 0
 
 
-@pytest.mark.parametrize("reaction", UNCLEAR.values(), ids=UNCLEAR.keys())
-def test_unclear_purchase_is_repeated_under_its_key(jms: Jms, build: Build, reaction: Reaction) -> None:
-    carrier = Carrier(reaction, BOUGHT)
-    jms.run(build(carrier, has_key=True).worker)
+@each_step
+def test_call_that_never_arrived_is_repeated_after_not_done(jms: Jms, build: Build, history: DocumentHistory, step: str) -> None:
+    carrier = Carrier(step, Reaction(httpx2.ReadTimeout("no answer"), None))
+    jms.run(build(carrier).worker, history=history)
     handle(jms, 17)
-    assert (carrier.posts, carrier.charges, labels(jms)) == (2, [17], {"label-17"})
+    history.decide_step(TRIGGER, "17", done=False, by="operator")
+    assert_shipped_once(jms, carrier)
 
 
+@each_step
 @pytest.mark.parametrize("answer", [httpx2.ConnectError("refused"), 429], ids=["not sent", "429"])
-def test_purchase_without_an_effect_is_retried(jms: Jms, build: Build, answer: int | Exception) -> None:
-    carrier = Carrier(Reaction(answer, None), BOUGHT)
+def test_call_without_an_effect_is_retried(jms: Jms, build: Build, step: str, answer: int | Exception) -> None:
+    carrier = Carrier(step, Reaction(answer, None))
     jms.run(build(carrier).worker)
     handle(jms, 17)
-    assert (carrier.posts, carrier.charges, labels(jms)) == (2, [17], {"label-17"})
+    assert_shipped_once(jms, carrier)
+    assert carrier.posts == 2
 
 
-@pytest.mark.parametrize(
-    ("has_key", "reaction", "parked", "dead"),
-    [
-        pytest.param(False, Reaction(500, None), 1, 0, id="500"),
-        pytest.param(True, Reaction(500, None), 0, 1, id="500 with a key"),
-        pytest.param(False, Reaction(202, "pending"), 1, 0, id="pending"),
-        pytest.param(False, Reaction(202, "pending", is_late=True), 1, 0, id="pending and late"),
-        pytest.param(True, Reaction(202, "pending"), 1, 0, id="pending with a key"),
-        pytest.param(False, Reaction(422, None), 0, 1, id="422"),
-        pytest.param(False, Reaction(200, "refused"), 0, 1, id="refused"),
-    ],
-)
-def test_one_bad_shipment_is_posted_once_and_pauses_no_other(
-    jms: Jms, build: Build, has_key: bool, reaction: Reaction, parked: int, dead: int
-) -> None:
-    carrier = Carrier(reaction, BOUGHT)
-    jms.run(build(carrier, has_key=has_key).worker)
-    handle(jms, 17, 18)
-    assert (len(jms.in_doubt), len(jms.dead_letters), carrier.posts, labels(jms)) == (parked, dead, 2, {"label-18"})
-
-
-def test_lookup_that_answers_500_dead_letters_only_its_shipment(jms: Jms, build: Build) -> None:
-    carrier = Carrier(BOUGHT)
-    carrier.failing_lookups = [httpx2.Response(500)]
+@pytest.mark.parametrize(("status", "parked", "dead"), [(500, 1, 0), (422, 0, 1)])
+def test_one_bad_shipment_is_posted_once_and_pauses_no_other(jms: Jms, build: Build, status: int, parked: int, dead: int) -> None:
+    carrier = Carrier("buy", Reaction(status, None))
     jms.run(build(carrier).worker)
     handle(jms, 17, 18)
-    assert (len(jms.dead_letters), carrier.charges, labels(jms)) == (1, [18], {"label-18"})
+    assert (len(jms.in_doubt), len(jms.dead_letters), carrier.posts, shipped(jms)) == (parked, dead, 2, {"shipped-18"})
 
 
-def test_label_that_is_pending_after_a_crash_is_awaited(jms: Jms, build: Build, history: DocumentHistory) -> None:
-    carrier = Carrier(BOUGHT)
-    carrier.states[17] = "bought"
-    carrier.failing_lookups = [httpx2.Response(200, text="pending") for _ in range(4)]
-    history.claim(TRIGGER, "17", source="key", lease=0.001)
-    jms.run(build(carrier).worker, history=history)
+def test_requeue_after_a_refused_pickup_buys_no_second_label(jms: Jms, build: Build) -> None:
+    carrier = Carrier("book", Reaction(422, None))
+    jms.run(build(carrier).worker)
     handle(jms, 17)
-    assert (carrier.failing_lookups, carrier.posts, jms.in_doubt, labels(jms)) == ([], 0, [], {"label-17"})
+    (dead,) = jms.dead_letters
+    jms.send("shipments", dead)
+    assert_shipped_once(jms, carrier)
 
 
-@pytest.mark.parametrize("has_crashed", [False, True], ids=["handler", "resolver"])
-@pytest.mark.parametrize("outage", [httpx2.ConnectError("refused"), 503], ids=["unreachable", "503"])
-def test_outage_suspends_the_trigger_until_the_monitor_succeeds(
-    jms: Jms, build: Build, history: DocumentHistory, outage: int | Exception, has_crashed: bool
-) -> None:
-    carrier = Carrier(BOUGHT)
+@each_step
+@pytest.mark.parametrize("outage", [httpx2.ConnectError("refused"), 429], ids=["unreachable", "429"])
+def test_outage_suspends_the_trigger_until_the_monitor_succeeds(jms: Jms, build: Build, step: str, outage: int | Exception) -> None:
+    carrier = Carrier(step)
     carrier.outage = outage
-    if has_crashed:
-        carrier.states[17] = "bought"
-        history.claim(TRIGGER, "17", source="key", lease=0.001)
-    jms.run(build(carrier).worker, history=history)
+    jms.run(build(carrier).worker)
     jms.send("shipments", shipment(17))
-    assert jms.receive("labels").body == shipment(17)
-    assert (carrier.health_checks, carrier.posts, jms.in_doubt, jms.dead_letters) == (2, 0 if has_crashed else 1, [], [])
+    assert_shipped_once(jms, carrier)
+    assert (carrier.health_checks, jms.in_doubt, jms.dead_letters) == (2, [], [])
 
 
-def test_crash_during_an_outage_parks_a_purchase_that_the_lookup_misses(jms: Jms, build: Build, history: DocumentHistory) -> None:
-    carrier = Carrier(BOUGHT)
+def test_outage_that_answers_503_suspends_the_trigger_after_ten_shipments(jms: Jms, build: Build) -> None:
+    carrier = Carrier()
     carrier.outage = 503
-    history.claim(TRIGGER, "17", source="key", lease=0.001)
-    jms.run(build(carrier).worker, history=history)
-    jms.send("shipments", shipment(17))
-    assert ([parked.reason for parked in jms.in_doubt], carrier.health_checks, carrier.posts) == (["resolver"], 2, 0)
-
-
-def test_outage_that_answers_500_suspends_the_trigger_after_ten_shipments(jms: Jms, build: Build) -> None:
-    carrier = Carrier(BOUGHT)
-    carrier.outage = 500
     worker = build(carrier).worker
     jms.run(worker)
     handle(jms, *range(9))
-    assert (len(jms.dead_letters), worker.triggers["shipments"].state) == (9, "enabled")
+    assert (len(jms.in_doubt), worker.triggers["shipments"].state) == (9, "enabled")
 
     jms.send("shipments", shipment(9))
 
     wait_until(lambda: worker.triggers["shipments"].state == "suspended")
-    assert (len(jms.dead_letters), carrier.posts) == (10, 0)
+    assert len(jms.in_doubt) == 10
+
+
+@each_step
+def test_hang_parks_the_shipment_and_a_decision_completes_it(
+    jms: Jms, build: Build, history: DocumentHistory, style: Callable[[str], str], step: str
+) -> None:
+    carrier = Carrier(step)
+    carrier.hangs = True
+    jms.run(build(carrier).worker, history=history)
+    jms.send("shipments", shipment(17))
+    assert carrier.is_hanging.wait(30)
+    jms.clock.advance(26)
+    wait_until(history.in_doubt)
+    assert [parked.reason for parked in history.in_doubt()] == ["step" if style is as_async else "timeout"]
+    carrier.is_released.set()
+
+    if style is as_async:
+        history.decide_step(TRIGGER, "17", done=True, result=STEPS[step][2], by="operator")
+    else:  # the thread records the late answer
+        wait_until(lambda: history.steps(TRIGGER, "17")[-1].state == "done")
+        history.decide(TRIGGER, "17", Status.NEW, by="operator")
+
+    assert_shipped_once(jms, carrier)

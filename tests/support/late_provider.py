@@ -32,7 +32,7 @@ class Reaction:
     """The answer's body, if that is not the payment's state."""
     headers: dict[str, str] = field(default_factory=dict)
     is_late: bool = False
-    """Whether a lookup misses the payment until `catch_up`."""
+    """Whether a lookup misses the payment."""
 
 
 class LateProvider:
@@ -53,18 +53,14 @@ class LateProvider:
         self._hidden: set[int] = set()
 
     def client(self) -> httpx2.Client:
-        return httpx2.Client(base_url="http://provider.test", transport=httpx2.MockTransport(self._respond))
-
-    def catch_up(self) -> None:
-        """Let lookups show the payments that were recorded late."""
-        self._hidden.clear()
+        return httpx2.Client(base_url="http://provider.test", transport=httpx2.MockTransport(self.respond))
 
     def clear(self) -> None:
         self.posts = 0
         for records in (self.charges, self.states, self._first_answers, self._hidden):
             records.clear()
 
-    def _respond(self, request: httpx2.Request) -> httpx2.Response:
+    def respond(self, request: httpx2.Request) -> httpx2.Response:
         return self._charge(request) if request.method == "POST" else self._look_up(int(request.url.path.rpartition("/")[2]))
 
     def _look_up(self, order: int) -> httpx2.Response:
