@@ -8,11 +8,9 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from jmsclient.cli.output import echo
 from jmsclient.destination import with_display_names
-from jmsclient.history.step_decisions import NO_RESULT, decide_step
+from jmsclient.history.step_decisions import decide_step, parse_result
 from jmsclient.trigger.policies.in_doubt_text import FINISHED_STEPS_TEXT, STEP_DECISIONS_TEXT, WAIT_ADVICE
 
 if TYPE_CHECKING:
@@ -57,8 +55,7 @@ def decide_steps(
     dry_run: bool,
 ) -> int:
     """Record whether a step of each message happened, and return the exit code. `result` is JSON."""
-    value = NO_RESULT if result is None else _parse_result(result)
-    decide = partial(decide_step, history, done=done, by=by, name=name, result=value)
+    decide = partial(decide_step, history, done=done, by=by, name=name, result=parse_result(result))
     unique = {(parked.trigger, parked.source, parked.id): parked for parked in messages}.values()
     for parked in unique:  # a mistake fails the command before any step is decided
         decide(parked, dry_run=True)
@@ -69,10 +66,3 @@ def decide_steps(
         if decision.remaining:
             echo(f"it stays parked until these steps are decided too: {', '.join(decision.remaining)}")
     return 0
-
-
-def _parse_result(text: str) -> object:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise click.UsageError(f"--result must be JSON; text needs both pairs of quotes, as in '\"paid\"': {error}") from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -25,6 +26,14 @@ class StepDecision(NamedTuple):
 
     name: str
     remaining: list[str]
+
+
+def parse_result(text: str | None) -> object:
+    """Return the result that a person has typed as JSON, or `NO_RESULT` for None."""
+    try:
+        return NO_RESULT if text is None else json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError(f"the result must be JSON, so text needs double quotes, as in '\"paid\"': {error}") from error
 
 
 def read_ledger(history: DocumentHistory, trigger: str, key: str | None) -> Ledger:
@@ -61,6 +70,8 @@ def decide_step(
     """
     if not by:
         raise ConfigurationError("by='': specify who decides; the name is stored with the step")
+    if not isinstance(done, bool):
+        raise ConfigurationError(f"done={done!r}: expected True or False")
     if not done and result is not NO_RESULT:
         raise ConfigurationError("a step that did not happen has no result")
     key = parked_ledger_key(parked)

@@ -4,7 +4,8 @@ Only the packages `conformance` and `history_conformance` import pytest.
 """
 
 from jmsclient.testing.broker import TestBroker
-from jmsclient.testing.fixture.jms import InDoubtMessage, Jms
+from jmsclient.testing.fixture.in_doubt import InDoubtMessage
+from jmsclient.testing.fixture.jms import Jms
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.testing.scripted.state import DeadLetter, Settlement

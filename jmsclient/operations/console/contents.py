@@ -35,7 +35,7 @@ class ContentFormatter:
     """
 
     def __init__(self, *, bodies: bool) -> None:
-        self._bodies = bodies
+        self.shows_bodies = bodies
 
     def hint(self, message: Message) -> str:
         """Return a short text that helps to recognise the message: its first application properties, or the start of its body."""
@@ -84,12 +84,12 @@ class ContentFormatter:
         for name in TIME_HEADERS:
             if timestamp := valid_timestamp(headers.get(name)):
                 headers[name] = datetime.fromtimestamp(timestamp, UTC).isoformat(" ", "milliseconds")
-        body = _format_body(self._body(message)) if self._bodies else None
+        body = _format_body(self._body(message)) if self.shows_bodies else None
         return {"headers": _pairs(headers), "properties": _pairs(properties_of(message)), "body": body, "sent": sent}
 
     def _body(self, message: Message) -> object:
         try:
-            return _with_xml_decoded(body_of(message)) if self._bodies else None
+            return _with_xml_decoded(body_of(message)) if self.shows_bodies else None
         except JmsClientError as error:
             return f"(The body cannot be read: {error})"
 

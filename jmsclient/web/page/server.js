@@ -214,11 +214,12 @@ function showProgress() {
 	if (pendingActions.size && !$("ask").open) showStatus(`Working… ${counts}`);
 }
 
+const OUTCOMES = { new: "runs again", duplicate: "marked done", send: "sends again", retry: "requeued", drop: "dropped" };
+
 /** Mark the handled messages. `reason` is the group that was open when the action began. */
 function onActionDone(action, response, reason) {
-	const outcome = { new: "runs again", duplicate: "marked done", send: "sends again", retry: "requeued", drop: "dropped" }[
-		action.act
-	];
+	const isLastStep = action.step && page.message && page.message.recorded_steps?.filter((step) => step.state === "unfinished").length === 1;
+	const outcome = OUTCOMES[isLastStep ? "new" : action.act];
 	if (outcome) for (const key of response.done) page.handled.set(key, outcome);
 	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count);
 	const group = page.reasons?.items?.find((item) => item.reason === reason);

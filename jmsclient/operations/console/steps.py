@@ -1,0 +1,29 @@
+"""Describes the recorded steps of a parked message for the console (TR-90)."""
+
+from __future__ import annotations
+
+import json
+
+from jmsclient.history import DocumentHistory, ParkedMessage, Step
+from jmsclient.history.step_decisions import steps_of
+from jmsclient.operations.console.text import Json, as_text
+
+
+def step_fields(history: DocumentHistory, parked: ParkedMessage, *, with_results: bool) -> Json:
+    """Return the message's `recorded_steps`, if it has any. A result is JSON text, and is as confidential as a body."""
+    rows = [_row(step, with_results) for step in steps_of(history, parked)]
+    return {"recorded_steps": rows} if rows else {}
+
+
+def _row(step: Step, with_result: bool) -> Json:
+    has_result = with_result and step.result is not None
+    return {
+        "name": step.name,
+        "state": step.state,
+        "result": as_text(json.dumps(step.result, ensure_ascii=False)) if has_result else None,
+        "at": step.at,
+        "decided_by": step.decided_by and as_text(step.decided_by),
+        "note": step.note and as_text(step.note),
+        "needs_result": step.needs_result,
+        "has_returned": step.has_returned,
+    }

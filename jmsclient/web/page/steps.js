@@ -1,0 +1,58 @@
+/* The recorded steps of a parked message, and the two answers about an unfinished one. */
+
+import { promptForResult } from "./dialogs.js";
+import { button, h, wrappable } from "./elements.js";
+import { performAction } from "./server.js";
+import { dateTime, elapsed } from "./words.js";
+
+const STATES = { done: "Done", not_done: "Not done", unfinished: "Unfinished" };
+const WAIT_ADVICE = "Wait until the step's call cannot arrive any more, and only then check the other service.";
+
+export const unfinishedSteps = (message) => (message.recorded_steps ?? []).filter((step) => step.state === "unfinished");
+
+export const stepList = ({ recorded_steps: steps }) =>
+	steps?.length > 0 && [
+		h("h2", null, "Steps"),
+		h(
+			"dl",
+			{ class: "fields" },
+			steps.map((step) => h("div", { key: step.name }, h("dt", null, wrappable(step.name)), h("dd", null, describe(step)))),
+		),
+	];
+
+const describe = (step) =>
+	[
+		`${STATES[step.state]}.`,
+		`Started at ${dateTime(step.at)}, ${elapsed(step.at)} ago.`,
+		step.note && `It ${step.note}.`,
+		step.result && `Result: ${step.result}.`,
+		step.decided_by && `Decided by ${step.decided_by}.`,
+	]
+		.filter(Boolean)
+		.join(" ");
+
+export function stepChoice(message, step) {
+	const action = { on: [message.key], step: step.name, started_at: step.at };
+	async function happened() {
+		const text = `The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
+		const result = await promptForResult({ title: `Did ${step.name} happen for ${message.id}?`, text, required: step.needs_result });
+		if (result !== null) performAction({ act: "done", ...action, ...(result && { result }) });
+	}
+	const didNotHappen = () =>
+		performAction(
+			{ act: "not_done", ...action },
+			{
+				title: `Call ${step.name} again for ${message.id}?`,
+				yes: "Call it again",
+				text: `If the step did happen, it will happen twice. ${WAIT_ADVICE}`,
+			},
+		);
+	return h(
+		"div",
+		{ key: step.name, class: "choice ask" },
+		h("h2", null, `Check the other service: did the step ${step.name} happen?`),
+		button([h("b", null, "It happened"), h("small", null, "Runs the handler, which skips this step and sends its messages.")], happened),
+		!step.has_returned &&
+			button([h("b", null, "It did not happen"), h("small", null, "Runs the handler, which calls this step again.")], didNotHappen),
+	);
+}

@@ -1,0 +1,107 @@
+"""The commands show, decide and erase the recorded steps of a message (TR-90)."""
+
+import json
+
+import pytest
+
+from jmsclient.history import open_history
+from jmsclient.history.steps import Ledger, StoredStep
+from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.envelope import encode
+from tests.support.cli import json_lines
+
+pytestmark = pytest.mark.rule("TR-90")
+HISTORY = ("--history", "sqlite:history.db")
+RESERVED = StoredStep("done", 86400.0, "shelf 4")
+TIMED_OUT = StoredStep("doubted", 86401.0, needs_result=True, note="ended with TimeoutError: \x1b")
+
+
+@pytest.fixture
+def history(jmsclient):
+    with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
+        yield history
+
+
+def record(history, key="17", *, parked=True, **steps):
+    history.exchange([Ledger(steps=steps).replacement("pay", key)])
+    if parked:
+        envelope = encode(PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination="queue:///claims"))
+        history.park("pay", key, source="uuid", token="t", envelope=envelope, reason="step")
+
+
+def states(history, key="17"):
+    return [step.state for step in history.steps("pay", key)], history.get("pay", key).decision
+
+
+def test_show_has_all_that_a_decision_needs(jmsclient, history):
+    record(history, reserve=RESERVED, pay=TIMED_OUT)
+    text = jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    assert 'done, started 1970-01-02 00:00:00 UTC, result "shelf 4"' in text
+    assert r"unfinished, started 1970-01-02 00:00:01 UTC; it ended with TimeoutError: \x1b" in text
+    assert "--done for the step pay also needs its result" in text
+    steps = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
+    assert steps[0] == {"name": "reserve", "state": "done", "result": "shelf 4", "at": 86400.0, "decided_by": None, "note": None}
+
+
+def test_message_runs_once_every_unfinished_step_is_decided(jmsclient, history):
+    record(history, pay=TIMED_OUT, book=TIMED_OUT)
+    first = jmsclient("in-doubt", "decide", "17", "--done", "--step", "pay", "--result", '{"id": 1}', "--by", "on call", *HISTORY)
+    assert "stays parked until these steps are decided too: book" in first.stdout
+    assert states(history) == (["done", "unfinished"], None)
+    assert jmsclient("in-doubt", "decide", "17", "--not-done", *HISTORY).returncode == 0
+    assert states(history) == (["done", "not_done"], "new")
+    assert next((step.result, step.decided_by) for step in history.steps("pay", "17")) == ({"id": 1}, "on call")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        (["17", "--done"], "returns a result"),
+        (["17", "--done", "--result", "R1"], "must be JSON"),
+        (["17", "--done", "--result", "NaN"], "cannot be stored"),
+        (["17", "--not-done", "--result", "1"], "--result needs --done"),
+        (["17", "18", "--done", "--result", "1"], "--result needs --done and one ID"),
+        (["17", "--new", "--step", "pay"], "--step needs"),
+        (["--all", "--not-done", "--yes"], "not --all"),
+        (["17", "--not-done", "--step", "reserve"], "has returned"),
+        (["17", "--not-done", "--step", "other"], "its steps are: reserve, pay"),
+        (["17", "18", "--not-done"], "'18' has no unfinished step"),
+    ],
+)
+def test_wrong_decision_changes_nothing(jmsclient, history, arguments, text):
+    record(history, reserve=RESERVED, pay=TIMED_OUT)
+    record(history, "18", reserve=RESERVED)
+    result = jmsclient("in-doubt", "decide", *arguments, *HISTORY)
+    assert (result.returncode != 0, text in result.stderr) == (True, True), result.stderr
+    assert states(history) == (["done", "unfinished"], None)
+
+
+def test_dry_run_and_new_clear_no_step(jmsclient, history):
+    record(history, pay=TIMED_OUT)
+    assert "would be not done" in jmsclient("in-doubt", "decide", "17", "--not-done", "--dry-run", *HISTORY).stdout
+    assert states(history) == (["unfinished"], None)
+    assert "parks its message again" in jmsclient("in-doubt", "decide", "17", "--new", *HISTORY).stderr
+    assert states(history) == (["unfinished"], "new")
+
+
+def test_forget_keeps_the_steps_unless_it_is_told_to_erase_them(jmsclient, history):
+    record(history, parked=False, pay=RESERVED)
+    history.complete("pay", "17", source="uuid", token="t")
+    assert "its steps (pay) stay recorded" in jmsclient("history", "forget", "17", "--trigger", "pay", *HISTORY).stdout
+    assert len(history.steps("pay", "17")) == 1
+    assert "will be called again" in jmsclient("history", "forget", "17", "--trigger", "pay", "--steps", *HISTORY).stdout
+    assert history.steps("pay", "17") == []
+
+
+def test_steps_of_a_parked_message_are_not_erased(jmsclient, history):
+    record(history, pay=TIMED_OUT)
+    assert "it is In Doubt" in jmsclient("history", "forget", "17", "--trigger", "pay", "--steps", *HISTORY).stderr
+    assert states(history) == (["unfinished"], None)
+
+
+def test_steps_that_have_outlived_their_entry_are_shown_counted_and_traced(jmsclient, history):
+    record(history, parked=False, pay=RESERVED)
+    assert '"shelf 4"' in jmsclient("history", "show", "17", "--trigger", "pay", *HISTORY).stdout
+    assert json.loads(jmsclient("history", "stats", "--format", "json", *HISTORY).stdout)["steps"] == 1
+    [line] = json_lines(jmsclient("trace", "17", "--format", "json", *HISTORY).stdout)
+    assert (line["what"], line["step"]) == ("step is done", "pay")
