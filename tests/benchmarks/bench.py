@@ -34,6 +34,7 @@ import bench_selector
 import bench_sends
 import bench_spring
 import bench_sql
+import bench_steps
 import bench_testing
 import bench_trigger
 import bench_waiting
@@ -56,6 +57,7 @@ MODULES = (
     bench_workers,
     bench_sql,
     bench_distant_sql,
+    bench_steps,
     bench_outbox,
     bench_sends,
     bench_frameworks,

@@ -27,7 +27,7 @@ from bench_spring import delayed_port
 from bench_trigger import Q, flushed, messages, redis_port
 
 import jmsclient
-from jmsclient import Message, Worker
+from jmsclient import Delivery, Message, Worker
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, open_history
 from tests.support.servers import mariadb
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
@@ -84,8 +84,19 @@ def _database(engine: str, fsync: str = "on") -> Iterator[Callable[[], Any]]:
         yield connect
 
 
+def empty_step() -> None:
+    pass
+
+
 def _worker_rate(
-    history: DocumentHistory, number: int, concurrency: int, insert: str | None = None, batch: int = 1, *, is_async: bool = False
+    history: DocumentHistory,
+    number: int,
+    concurrency: int,
+    insert: str | None = None,
+    batch: int = 1,
+    *,
+    is_async: bool = False,
+    has_step: bool = False,
 ) -> float:
     """Return messages per second, from the first handler call to the last completion."""
     url, calls, last_call = f"embedded:{uuid4().hex}", count(1), threading.Event()
@@ -97,6 +108,10 @@ def _worker_rate(
             started = time.perf_counter()
         elif call == number:
             last_call.set()
+
+    def pay(message: Message, delivery: Delivery) -> None:
+        handle(message)
+        delivery.once("pay", empty_step)
 
     def book(message: Message, transaction: HistoryTransaction) -> None:
         handle(message)
@@ -116,25 +131,25 @@ def _worker_rate(
         producer.send_many([Message(BODY, properties={"uuid": str(index)}) for index in range(number)])
         worker = Worker(url, history=history)
         worker.trigger(Q, prefetch=1000, concurrency=concurrency, batch=batch)(
-            book_async if is_async else book_many if batch > 1 else book if insert else handle
+            book_async if is_async else book_many if batch > 1 else book if insert else pay if has_step else handle
         )
         with worker:
             assert last_call.wait(300)
             while worker.triggers[Q].pipeline.counters.completed < number:
                 time.sleep(0.001)
             seconds = time.perf_counter() - started
-        assert history.statistics() == {"completed": number}
+        assert history.statistics() == {"completed": number} | ({"steps": number} if has_step else {})
     return number / seconds
 
 
-def on_postgresql(size: Size) -> float:
-    with _database("PostgreSQL", fsync="off") as connect:
-        return _worker_rate(SqlHistory(connect), messages(size), 32)
+def on_postgresql(size: Size, *, concurrency: int = 32, fsync: str = "off", has_step: bool = False) -> float:
+    with _database("PostgreSQL", fsync) as connect:
+        return _worker_rate(SqlHistory(connect), messages(size), concurrency, has_step=has_step)
 
 
-def on_redis(size: Size) -> float:
+def on_redis(size: Size, *, concurrency: int = 32, has_step: bool = False) -> float:
     flushed().close()
-    return _worker_rate(open_history(f"redis://127.0.0.1:{redis_port()}/0"), messages(size), 32)
+    return _worker_rate(open_history(f"redis://127.0.0.1:{redis_port()}/0"), messages(size), concurrency, has_step=has_step)
 
 
 def in_transaction(engine: str, concurrency: int, size: Size, batch: int = 1) -> float:
