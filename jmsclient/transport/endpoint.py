@@ -42,3 +42,5 @@ class Peer:
     version: str
     server: tuple[str, int] | None = field(default=None, compare=False)
     """The connected host and port, or None without a network connection."""
+    name: str | None = field(default=None, compare=False)
+    """The broker's own name, if one URL can lead to brokers with separate queues, as to IBM MQ's queue managers."""

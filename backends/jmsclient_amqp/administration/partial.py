@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import time
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, ClassVar, Final, NoReturn
@@ -23,7 +24,7 @@ from jmsclient.transport.administration import (
     PendingByKind,
     QuotaPolicy,
 )
-from jmsclient.transport.contract import Outcome, Verb
+from jmsclient.transport.contract import Outcome, ReceiverSpec, SourceStatus, Verb
 
 DestinationLike = str | Destination
 STATES: Final = ("send", "delayed", "paused", "visible", "ordered", "receive")
@@ -46,6 +47,10 @@ class PartialAdministration(Administration):
 
     def _refuse(self, call: str) -> NoReturn:
         raise UnsupportedFeatureError(f"{call}: {self.product} {self.unsupported_reasons[call]}")
+
+    @abstractmethod
+    def source_status(self, spec: ReceiverSpec) -> SourceStatus:
+        """Implement `Transport.source_status`. Raises ConfigurationError if the user may not manage the broker."""
 
     def destinations(self) -> list[Destination]:
         self._refuse("destinations")

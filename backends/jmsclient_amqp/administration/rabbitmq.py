@@ -21,6 +21,7 @@ from jmsclient.transport.administration import (
     checked_ids,
     checked_target,
 )
+from jmsclient.transport.contract import ReceiverSpec, SourceStatus
 from jmsclient_amqp.administration.browser import Browser
 from jmsclient_amqp.administration.forwarder import Forwarder
 from jmsclient_amqp.administration.partial import UNKNOWN_STATISTICS, DestinationLike, PartialAdministration
@@ -87,6 +88,16 @@ class RabbitMQAdministration(PartialAdministration):
             return []
         topic = details.get("arguments", {}).get(TOPIC_ARGUMENT)
         return [SubscriptionInfo(name=name, topic=topic and Topic(topic).address, statistics=_statistics(details))]
+
+    def source_status(self, spec: ReceiverSpec) -> SourceStatus:
+        if spec.name is None:
+            details: Mapping[str, Any] | None = self._inspect(spec.destination)[1]
+        else:
+            details = self._queues.get_subscription(spec.name, self._deadline())
+        if details is None:
+            raise InvalidDestinationError(f"there is no durable subscription {spec.name!r}")
+        is_deleted_unused = bool(details.get("auto_delete")) or "x-expires" in details.get("arguments", {})
+        return SourceStatus(consumers=int(details["consumer_count"]), needs_consumers=is_deleted_unused)
 
     def move(
         self,

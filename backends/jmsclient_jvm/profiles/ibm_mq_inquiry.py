@@ -1,4 +1,4 @@
-"""Queries a queue's BOTHRESH, DEFREADA and CURDEPTH. JMS cannot, so this module connects through the IBM MQ classes for Java."""
+"""Queries a queue's BOTHRESH, DEFREADA, CURDEPTH and IPPROCS. JMS cannot, so this module uses the IBM MQ classes for Java."""
 
 from __future__ import annotations
 
@@ -31,9 +31,11 @@ class Inquirer:
 
     An inquiry usually has a connection of its own, so that it occupies no conversation for long. But each dead host in a list or a
     channel table costs the connect timeout. So the result of a slow search, a connection or a failure, serves later inquiries too.
+    `manager_name` replaces the factory's name of the queue manager, which may be blank or name a group.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, manager_name: str | None = None) -> None:
+        self._manager_name = manager_name
         self._lock = threading.Lock()  # held during an inquiry, so that the others wait for the result of its search
         self._manager: Any = None
         self._keeps_manager = False
@@ -72,7 +74,7 @@ class Inquirer:
         clock = endpoint.clock
         if self._is_closed or clock.monotonic() < self._search_after:
             return
-        addresses = list(_connection_arguments(factory, endpoint, constants))
+        addresses = list(_connection_arguments(factory, self._manager_name or factory.getQueueManager(), endpoint, constants))
         has_alternatives = len(addresses) > 1 or factory.getCCDTURL() is not None
         start = clock.monotonic()
         self._manager = _connect_to_first(addresses)
@@ -122,6 +124,12 @@ def current_depth(factory: Any, queue: str, endpoint: Endpoint, inquirer: Inquir
     return None if depth is None or depth < 0 else depth
 
 
+def open_input_count(factory: Any, queue: str, endpoint: Endpoint, inquirer: Inquirer) -> int | None:
+    """Return the number of the queue's consumers, or None if the queue manager does not report it, as for an alias queue."""
+    count = _inquire(factory, queue, endpoint, "MQIA_OPEN_INPUT_COUNT", inquirer)
+    return None if count is None or count < 0 else count
+
+
 def connection_names(factory: Any) -> list[tuple[str, int]]:
     """Return the hosts and ports of a factory that has no channel definition table."""
     return [(host, int(port or DEFAULT_PORT)) for host, port in _CONNECTION_NAME.findall(str(factory.getConnectionNameList()))]
@@ -148,9 +156,8 @@ def _connect(*arguments: Any) -> Any:
     return jpype.JClass("com.ibm.mq.MQQueueManager")(*arguments)
 
 
-def _connection_arguments(factory: Any, endpoint: Endpoint, constants: Any) -> Iterator[tuple[Any, ...]]:
+def _connection_arguments(factory: Any, name: Any, endpoint: Endpoint, constants: Any) -> Iterator[tuple[Any, ...]]:
     """Yield the arguments of MQQueueManager for each address that the factory names."""
-    name = factory.getQueueManager()
     is_client = factory.getTransportType() != 0
     shared = {
         constants.TRANSPORT_PROPERTY: constants.TRANSPORT_MQSERIES_CLIENT if is_client else constants.TRANSPORT_MQSERIES_BINDINGS,

@@ -25,7 +25,7 @@ from jmsclient.transport.administration import (
     checked_ids,
     checked_target,
 )
-from jmsclient.transport.contract import Outcome, Verb
+from jmsclient.transport.contract import Outcome, ReceiverSpec, SourceStatus, Verb
 from jmsclient_amqp.administration.broker_j.control import CONFLICT, CONNECTION, EXCHANGE, QUEUE, BrokerJControl
 from jmsclient_amqp.administration.broker_j.queues import STATES, BrokerJQueues
 from jmsclient_amqp.administration.broker_j.settings import QUEUE_SETTINGS, attributes
@@ -136,6 +136,16 @@ class BrokerJAdministration(PartialAdministration):
             for queue, client_id, subscription in self._queues.durable_subscriptions()
             if name in (None, subscription)
         ]
+
+    def source_status(self, spec: ReceiverSpec) -> SourceStatus:
+        name = spec.destination.name
+        if spec.name is not None:
+            names = [queue for queue, _, subscription in self._queues.durable_subscriptions() if subscription == spec.name]
+            if not names:
+                raise InvalidDestinationError(f"there is no durable subscription {spec.name!r}")
+            name = names[0]
+        is_permanent = self._control.call_queue(name, "READ").get("lifetimePolicy") in (None, "PERMANENT")
+        return SourceStatus(consumers=self._control.statistic(name, "consumerCount"), needs_consumers=not is_permanent)
 
     def reset_statistics(self, destination: DestinationLike) -> None:
         """Set the high-water marks to the current values. Broker-J also resets the totals to 0."""
