@@ -9,6 +9,8 @@ MAX_ID_BYTES = 200
 SOURCES = ("uuid", "JMSMessageID", "key")
 """The sources from which a trigger can take a message's id (TR-32)."""
 HASHED_ID_LENGTH = len("sha256:") + 64
+LEASE_TRIGGER = "jmsclient.leases"
+"""The trigger name under which the leases of replicas are stored. Listings of triggers leave it out."""
 
 
 def stored_id(id: str) -> str:  # noqa: A002  # `id` shadows a builtin, but is the standard term

@@ -31,6 +31,7 @@ from jmsclient.history.entries import (
     Reply,
     State,
 )
+from jmsclient.history.ids import LEASE_TRIGGER
 
 PREFIX = "jmsclient"
 MAX_DURATION = 1e9
@@ -94,7 +95,8 @@ def namespaces_of(entry_keys: Iterable[bytes]) -> dict[str, set[str]]:
     triggers: dict[str, set[str]] = {}
     for tag in {key.partition(b"{")[2].partition(b"}")[0] for key in entry_keys}:
         namespace, _, trigger = (unquote(part, errors="surrogatepass") for part in tag.partition(b":"))
-        triggers.setdefault(namespace, set()).add(trigger)
+        if trigger != LEASE_TRIGGER:
+            triggers.setdefault(namespace, set()).add(trigger)
     return triggers
 
 

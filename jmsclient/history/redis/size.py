@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim, CommandBatch, Complete, Replace
+from jmsclient.history.ids import LEASE_TRIGGER
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.owner import this_process
 from jmsclient.history.redis.compact import is_bucket, is_full_entry, unexpired
@@ -149,6 +150,8 @@ class GrowthCheck:
         """Count the memory that these commands will take."""
         for batch in batches:
             command = batch.like
+            if command.trigger == LEASE_TRIGGER:  # each renewal replaces the previous one
+                continue
             if isinstance(command, Complete):
                 size = COMPACT_BYTES if compact and command.outcome == "done" else FULL_BYTES
             elif isinstance(command, Replace) and RATE_WINDOW < command.history_ttl < LONG_LIVED:

@@ -12,6 +12,7 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import positions
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.history.entries import Command, Join, Park, State, StoredEntry, copy_change
+from jmsclient.history.ids import LEASE_TRIGGER
 
 COLUMNS = (
     "state, token, fencing_token, lease_until, attempt, started_at, updated_at, expires_at, made_over, left_by, "
@@ -86,7 +87,8 @@ def list_namespaces(table: str, now: float, query: Callable[[str, Sequence[Any]]
     while rows := query(select.format("namespace > ?"), (now, namespace)):
         while rows:
             namespace, trigger = rows[0]
-            triggers.setdefault(namespace, set()).add(trigger)
+            if trigger != LEASE_TRIGGER:
+                triggers.setdefault(namespace, set()).add(trigger)
             rows = query(select.format("namespace = ? AND trigger_id > ?"), (now, namespace, trigger))
     return triggers
 
