@@ -108,12 +108,20 @@ def _request(control: str, verb: str, names: tuple[str, ...], grace: float = 3.0
     return send_request(control, verb, list(names), by=current_user(), grace=grace)
 
 
+def _state_and_reason(status: dict[str, Any]) -> tuple[str, str]:
+    if status["state"] != "enabled" or status.get("role") != "standby":
+        return status["state"], status["reason"] or "-"
+    from jmsclient.operations.console.text import process_name
+
+    active = status["active_replica"]
+    return "standby", f"{process_name(active)} is active" if active else "no replica is active"
+
+
 def _row(status: dict[str, Any]) -> list[str]:
     buffers = "; ".join(f"{each['policy']}, up to {each['limit']}" for each in status["read_ahead"])
     return [
         display_name(status["name"]),
-        status["state"],
-        status["reason"] or "-",
+        *_state_and_reason(status),
         *(f"{status['counters'][name]:.0f}" for name in COUNTER_COLUMNS),
         str(status["discarded"]),
         buffers or "off",

@@ -25,6 +25,7 @@ _GAUGE_COMBINERS: dict[str, Callable[[list[float]], float]] = {
     "jmsclient_in_doubt_": max,
     "jmsclient_handler_longest": max,
     "jmsclient_history_lost": max,
+    "jmsclient_replica_active": max,
     "jmsclient_outbox_": max,
     "jmsclient_standstill": max,
     "jmsclient_buffer_": sum,

@@ -15,6 +15,7 @@ GAUGES = {
     "in_doubt.messages": ("{message}", "Parked messages that wait for a decision; may be an estimate above 10,000"),
     "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
+    "replica.active": ("", "1 in the active replica of a trigger that elects one, and 0 in the others"),
     "history.lost": ("", "1 while the history is cautious after a data loss; parked and outbox messages may be gone"),
 }
 """The unit and description of each gauge."""
@@ -33,6 +34,8 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     values = {}
     for name, query in queries.items():
         values[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
+        if (role := triggers[name].role) is not None:  # a holder that cannot renew its lease knows no active replica
+            values[name]["replica.active"] = float(role == "active" and triggers[name].active_replica is not None)
         if query is not None:
             values[name]["history.lost"] = float(triggers[name].history_loss_age is not None)
         # Omit the gauges of a failed or late query, because reporting zero would wrongly clear an alert.

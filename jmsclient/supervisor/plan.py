@@ -46,11 +46,9 @@ def _single_process_reason(arguments: Mapping[str, Any]) -> str | None:
             return "each process would get every message of its topic; set subscription= to run it in all processes"
         if destination.offset is not None:
             return "each process would get every message of its stream; set subscription= to let the others stand by"
-    if arguments.get("order_by"):
-        return (
-            f"it orders messages by key; to run it in all processes, replace order_by={arguments['order_by']!r} with ordered=False"
-        )
-    if arguments["concurrency"] == 1 and arguments.get("ordered", True):
+    if arguments.get("order_by") and arguments.get("asks_for_order"):
+        return "it orders messages by key; set ordered=False to run it in all processes, which keeps that order only within each"
+    if arguments["concurrency"] == 1 and arguments.get("ordered", True) and not arguments.get("order_by"):
         return "it keeps its messages in order; set ordered=False to run it in all processes"
     if history is not None and (history.lower().startswith("memory:") if isinstance(history, str) else not history.durable):
         return "its history is in memory and cannot be shared; set history='sqlite:FILE' to run it in all processes"

@@ -104,6 +104,8 @@ def _summary(trigger: RunningTrigger) -> dict[str, Any]:
         "state": trigger.state,
         "running": trigger.running,
         "reason": trigger.reason,
+        "role": trigger.role,
+        "active_replica": trigger.active_replica,
         "counters": trigger.counters,
         "read_ahead": trigger.read_ahead_buffers,
         "discarded": trigger.buffer["discarded"],

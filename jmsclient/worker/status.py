@@ -53,6 +53,10 @@ class TriggerStatus(TypedDict):
     reason: str | None
     suspension: str | None
     """The explanation if failures have suspended the trigger."""
+    role: str | None
+    """The `Role` of this process if the trigger's replicas elect one that consumes, and otherwise None."""
+    active_replica: str | None
+    """The elected process, if this one knows that it is alive."""
     concurrency: int
     running: int
     long_runs: list[LongRun]
@@ -132,7 +136,7 @@ def status_of(run: ReportingRun) -> ProcessStatus:
 def read_status(stored: Mapping[str, Any]) -> ProcessStatus:
     """Return another process's status, with an empty value in each field that was added to its format after it was written."""
     added: dict[str, Any] = {"subscriptions": {}, "jndi_addresses": [], "read_ahead": [], "history_lost": None, "suspension": None}
-    added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0}
+    added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0, "role": None, "active_replica": None}
     return cast(ProcessStatus, {"problems": [], **stored, "triggers": [added | trigger for trigger in stored["triggers"]]})
 
 
@@ -183,6 +187,8 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         state=trigger.state if trigger.error is None else "failed",
         reason=trigger.reason,
         suspension=trigger.explain_suspension() or None,
+        role=trigger.role,
+        active_replica=trigger.active_replica,
         concurrency=declaration.concurrency,
         running=min(declaration.concurrency, sum(pipeline.calls for pipeline in trigger.pipelines)),
         long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MAX_LONG_RUNS],

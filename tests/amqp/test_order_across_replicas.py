@@ -1,4 +1,4 @@
-"""Replicas keep the order of `order_by` on the queues with one active consumer that the manual describes."""
+"""Replicas keep the order of `order_by` on the queues for which the broker also picks one active consumer."""
 
 import secrets
 import threading

@@ -34,6 +34,11 @@ CASES = {
     "data loss": ("HistoryLostData", {of_trigger("history_lost"): "0 1 0"}, {0: False, 1: True, 2: False}),
     "hung handler": ("HandlerHangs", {of_trigger("handler_longest_seconds"): "0+60x6 0"}, {5: False, 6: True, 7: False}),
     "suspension": ("TriggerSuspended", {of_trigger("trigger_running"): "1x9 0x10 1"}, {19: False, 20: True, 21: False}),
+    "only standbys": (
+        "NoActiveReplica",
+        {of_trigger("replica_active"): "1x9 0x6 1", series("jmsclient_replica_active", "b", trigger="book"): "0x20"},
+        {9: False, 14: False, 15: True, 17: False},
+    ),
     "no broker": ("BrokerDisconnected", {CONNECTED: "1x9 0x2 1"}, {11: False, 12: True, 13: False}),
     "standstill": ("Standstill", {series("jmsclient_standstill_seconds", cause="send"): "0+60x3"}, {2: False, 3: True}),
     "late outbox": ("OutboxLate", {of_trigger("outbox_age_seconds"): "0+60x6 0"}, {5: False, 6: True, 7: False}),

@@ -36,7 +36,7 @@ def test_in_doubt_gauges_report_count_and_oldest_age(tmp_path, monkeypatch):
         for trigger in ("book", "other"):
             history.park(trigger, "1", token=history.claim(trigger, "1").token, envelope=b"", reason="timeout")
         worker = Worker(broker.url, history=history)
-        worker.trigger("orders", name="book", outbox=True)(lambda: None)
+        worker.trigger("orders", name="book", outbox=True, ordered=True)(lambda: None)
         with worker:
             wait_until(lambda: worker.relays["book"].counted)
             metrics = scrape(worker)

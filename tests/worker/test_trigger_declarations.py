@@ -17,6 +17,7 @@ NON_SETTING_FIELDS = {
     "parallel_lanes",
     "loop",
     "context",
+    "asks_for_order",
     "is_spare",
     "is_limit_implied",
     "service",

@@ -170,8 +170,14 @@ class Sentence(Enum):
     ORDER_SERIAL = "A single process keeps the order.", Consequence.IN_ORDER
     ORDER_KEYED = "A single process keeps the order for each {order_key}.", Consequence.IN_ORDER
     ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Consequence.OVERTAKEN
+    ORDER_ELECTED = (
+        "Replicas elect one active consumer. If they cannot (depends on the broker), it holds only within one worker.",
+        Consequence.IN_ORDER,
+        Consequence.OVERTAKEN,
+    )
     ORDER_REPLICAS = (
-        "Several processes keep it only with an exclusive queue, a single active consumer or JMSXGroupID (depends on the broker).",
+        "It holds only within one worker, except with an exclusive queue, a single active consumer or JMSXGroupID "
+        "on one node (depends on the broker).",
         Consequence.IN_ORDER,
         Consequence.OVERTAKEN,
     )

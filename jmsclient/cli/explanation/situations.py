@@ -13,6 +13,7 @@ from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
 from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.election.eligibility import needs_one_replica, settings_obstacle
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.policies.resolver import doubts_duplicates
 from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
@@ -237,6 +238,9 @@ def _order(subject: Subject) -> Iterator[Statement]:
         return
     yield say(Sentence.ORDER_SERIAL if trigger.serial else Sentence.ORDER_KEYED)
     yield say(Sentence.ORDER_SET_ASIDE)
+    if needs_one_replica(trigger) and settings_obstacle(trigger) is None:
+        yield say(Sentence.ORDER_ELECTED)
+        return
     has_broker_order = not (subject.read_ahead().used or subject.is_live_feed)
     yield say(Sentence.ORDER_REPLICAS if has_broker_order else Sentence.ORDER_NO_REPLICAS)
 

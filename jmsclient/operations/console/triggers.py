@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
-from jmsclient.operations.console.text import Json, as_text, short_name
+from jmsclient.operations.console.text import Json, as_text, process_name, short_name
 from jmsclient.worker.status import TriggerStatus
 
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
@@ -71,6 +71,7 @@ class TriggerMetrics:
     def _row(self, name: str, process_statuses: list[tuple[ProcessSnapshot, TriggerStatus]]) -> Json:
         statuses = [trigger for _, trigger in process_statuses]
         worst_status = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
+        consuming = [status for status in statuses if status["role"] != "standby"]
         rates = [self._last_counts[process.status["run"], name][2] for process, _ in process_statuses]
         samples = [self._samples[process.status["run"], name] for process, _ in process_statuses]
         runs: list[Json] = [
@@ -96,7 +97,8 @@ class TriggerMetrics:
             "suspension": next(suspensions, None),
             "processes": len(statuses),
             "processes_in_state": sum(status["state"] == worst_status["state"] for status in statuses),
-            "concurrency": sum(status["concurrency"] for status in statuses),
+            "election": _describe_election(statuses),
+            "concurrency": sum(status["concurrency"] for status in consuming or statuses[:1]),
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),
             "taken": sum(status["taken"] for status in statuses),
@@ -111,3 +113,12 @@ class TriggerMetrics:
             "rate": None if set(rates) == {None} else sum(filter(None, rates)),
             "long_runs": sorted(runs, key=lambda run: run["since"]),
         }
+
+
+def _describe_election(statuses: Sequence[TriggerStatus]) -> str | None:
+    """Return the active replica and the number of standbys, or None if no process stands by."""
+    standbys = sum(status["role"] == "standby" for status in statuses)
+    if not standbys:
+        return None
+    active = sorted({process_name(owner) for status in statuses if (owner := status["active_replica"])})
+    return as_text(f"{' and '.join(active) or 'no replica'} active, {standbys} on standby")

@@ -15,7 +15,9 @@ export function triggersTable(triggers) {
 		return row(
 			`trigger:${trigger.key}`,
 			trigger.name,
-			trigger.state !== "enabled" ? trigger.state : sources !== trigger.name && h("span", { class: "from" }, `from ${sources}`),
+			trigger.state !== "enabled"
+				? trigger.state
+				: (trigger.election ?? (sources !== trigger.name && h("span", { class: "from" }, `from ${sources}`))),
 			[
 				cell(
 					[

@@ -607,6 +607,20 @@ def second_process(rig: Rig, _: Statement) -> Seen:
     return Seen(Consequence.OVERTAKEN)
 
 
+def second_process_stands_by(rig: Rig, _: Statement) -> Seen:
+    rig.start(**without_locks(rig))
+    hold_first(rig, HOLD)
+    rig.start()
+    labels = [f"b{number}" for number in range(2 * BUFFER)]
+    for label in labels:
+        rig.send(label, customer="a")
+    assert rig.trigger.role == "standby"
+    rig.release()
+    rig.settle()
+    assert rig.succeeded == ["a", *labels]
+    return Seen(Consequence.IN_ORDER)
+
+
 def publish_while_down(rig: Rig, _: Statement, *, has_run: bool = True) -> Seen:
     if has_run:
         rig.start()
@@ -693,6 +707,7 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.ORDER_SERIAL: (retry_first_of_three,),
     Sentence.ORDER_KEYED: (retry_first_of_three,),
     Sentence.ORDER_SET_ASIDE: (set_first_aside,),
+    Sentence.ORDER_ELECTED: (second_process_stands_by,),
     Sentence.ORDER_NO_REPLICAS: (second_process,),
     Sentence.TOPIC_MISSED: (publish_while_down,),
     Sentence.TOPIC_KEPT: (publish_while_down,),

@@ -26,7 +26,8 @@ from jmsclient.events import Event, subscribe
 from jmsclient.history import HistoryTransaction, entries, memory
 from jmsclient.testing.fixture.crash_steps import CrashSteps
 from jmsclient.testing.fixture.histories import CrashDatabaseHistory, CrashMemoryHistory
-from jmsclient.testing.fixture.jms import CrashScenario, _message_of, failures_of
+from jmsclient.testing.fixture.in_doubt import list_parked
+from jmsclient.testing.fixture.jms import CrashScenario, failures_of
 from jmsclient.testing.fixture.waiting import MAX_CLOCK_STEP
 from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE
 from jmsclient.worker.trigger_records import TriggerRecordKeeper
@@ -389,7 +390,7 @@ class Rig:
 
     def place(self, label: str) -> Consequence:
         """Return where the message has ended. A dropped message was last seen by this worker, and a lost one was not."""
-        parked = [] if self.history is None else [_label(_message_of(each)) for each in self.history.in_doubt()]
+        parked = [] if self.history is None else [_label(each.message) for each in list_parked(self.history).values()]
         findings = {
             Consequence.KEEPS_RETURNING: self.keeps_returning(label),
             Consequence.PARKED: label in parked,

@@ -100,6 +100,9 @@ class Application:
             settings["retry"] = Retry(3, on=(Exception,), first=0.05, factor=20)
         elif config["retry"] == "slow":
             settings["retry"] = Retry(1, on=(TransientError,), first=8.0, factor=1)
+        if config["ordered"] and not config["asks_for_order"]:  # each host keeps only its own order
+            del settings["ordered"]
+            settings |= {"ordered": False} if config["order_by"] else {}
         if settings.pop("history") is False:
             settings["history"] = None
         return settings

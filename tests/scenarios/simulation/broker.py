@@ -140,6 +140,9 @@ class SimulatedTransport(contract.Transport):
         )
         return SimulatedSession(self._broker, self.link, remote)
 
+    def source_status(self, spec: ReceiverSpec, deadline: float | None) -> contract.SourceStatus:
+        return self.link.request("count consumers", lambda: self._remote.source_status(spec, None), deadline)
+
     def close(self, deadline: float | None) -> None:
         with suppress(ConnectionLostError, RequestTimeoutError):
             self.link.request("close", lambda: self._remote.close(None), deadline)

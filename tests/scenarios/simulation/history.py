@@ -135,6 +135,7 @@ class SimulatedHistory(DocumentHistory):
     transactional = True
     transaction_styles = ("plain", "async")
     batch_transactions = True
+    supports_records = True
 
     def __init__(self, world: World, server: HistoryServer, *, on_loop: bool) -> None:
         self.run_on_loop = run_on_loop if on_loop else None

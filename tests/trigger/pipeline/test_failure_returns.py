@@ -20,7 +20,7 @@ pytestmark = pytest.mark.rule("TR-57")
 
 Q = "queue:///orders"
 ORDERS = list("012345")
-FORMS = [{}, {"concurrency": 2}, {"concurrency": 2, "order_by": "key"}, {"batch": 3}]
+FORMS = [{}, {"concurrency": 2}, {"concurrency": 2, "order_by": "key", "ordered": False}, {"batch": 3}]
 
 
 @pytest.fixture

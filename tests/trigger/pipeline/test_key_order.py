@@ -373,7 +373,6 @@ def test_unordered_trigger_runs_other_messages_during_retry_delay(backend: Scrip
         ({"order_by": ""}, "expected a property's name"),
         ({"order_by": 3}, "expected a property's name"),
         ({"order_by": "JMSCorrelationID"}, "expected a property's name"),
-        ({"order_by": "customer", "ordered": False}, "ordered=False"),
         ({"order_by": "customer", "transacted": True}, "transacted=True"),
         ({"ordered": "no"}, "expected True or False"),
     ],

@@ -29,7 +29,7 @@ def test_log_names_the_order_across_workers(caplog, order_property, order_by, en
     caplog.set_level("INFO", "jmsclient")
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, order_property=order_property)) as backend:
         worker = Worker(backend.url, history="memory:")
-        worker.trigger("orders", concurrency=2, order_by=order_by)(book)
+        worker.trigger("orders", concurrency=2, order_by=order_by, ordered=False)(book)
         with worker:
             [line] = [line for line in caplog.messages if "in order" in line]
     assert line.endswith(ending)

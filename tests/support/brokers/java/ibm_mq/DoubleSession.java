@@ -13,6 +13,7 @@ import org.apache.activemq.artemis.selector.impl.SelectorParser;
 public class DoubleSession {
     private static final AtomicLong temporaries = new AtomicLong();
     private static final Set<Consumer> subscribers = ConcurrentHashMap.newKeySet();
+    private static final Set<Consumer> consumers = ConcurrentHashMap.newKeySet();
     private static final Map<String, Consumer> soleConsumers = new ConcurrentHashMap<>();
 
     private final Set<Object> handles = ConcurrentHashMap.newKeySet();
@@ -74,7 +75,7 @@ public class DoubleSession {
             handles.remove(consumer);
             throw IbmMqDouble.failure(2042, "cannot open " + name(source));
         }
-        if (source instanceof Topic) subscribers.add(consumer);
+        (source instanceof Topic ? subscribers : consumers).add(consumer);
         return Partial.of(MessageConsumer.class, consumer);
     }
 
@@ -112,9 +113,17 @@ public class DoubleSession {
         isClosed = true;
         finish(onRollback);
         subscribers.removeIf(consumer -> consumer.session() == this);
+        consumers.removeAll(handles);
         soleConsumers.values().removeAll(handles);
         connection.sessions.remove(this);
         IbmMqDouble.openSessions.decrementAndGet();
+    }
+
+    /** Returns a queue's IPPROCS. */
+    public static long openInputCount(String queue) throws JMSException {
+        long count = 0;
+        for (Consumer consumer : consumers) if (name(consumer.source).equals(queue)) count++;
+        return count;
     }
 
     private <T> T withHandle(T owner) throws JMSException {
@@ -258,6 +267,7 @@ public class DoubleSession {
         public void close() throws InterruptedException {
             isStopped = true;
             subscribers.remove(this);
+            consumers.remove(this);
             handles.remove(this);
             soleConsumers.values().remove(this);
             if (dispatcher != null) dispatcher.join();

@@ -1,0 +1,194 @@
+"""Enters a lane into its trigger's election, runs the election's steps on a thread, and ends them with the lane."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from dataclasses import dataclass
+
+from jmsclient.clock import Clock
+from jmsclient.errors import HistoryUnavailableError, JmsClientError
+from jmsclient.history.replica_leases import lease_id
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import Receiver, ReceiverSpec, SourceStatus, Transport, TransportSession
+from jmsclient.transport.failover import FailoverUrls
+from jmsclient.transport.reconnect.session import PERMANENT_ERRORS
+from jmsclient.transport.servers import broker_servers
+from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.election.eligibility import broker_keeps_order, group_property, source_obstacle
+from jmsclient.trigger.election.gate import ConsumerGate
+from jmsclient.trigger.election.lease_calls import LeaseCalls
+from jmsclient.trigger.election.lease_client import LeaseClient
+from jmsclient.trigger.election.replica import Replica
+from jmsclient.trigger.election.rules import may_start_active
+from jmsclient.trigger.election.source import BROKER_TIMEOUT, SourceInspector
+from jmsclient.trigger.election.workload import Workload
+from jmsclient.trigger.pipeline.loop import Pipeline
+from jmsclient.trigger.state.lane_group import LaneGroup
+
+MIN_WAIT = 0.01
+"""The fewest seconds between two periodic steps."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Candidate:
+    """The worker's side of its triggers' elections. `owner` is the name of its process."""
+
+    owner: str
+    urls: FailoverUrls | None
+    calls: LeaseCalls
+    clock: Clock
+
+
+class Election:
+    """The election of one lane, which gives up its `session` to it. Call `open`, then `start`, and finally `close`."""
+
+    def __init__(
+        self,
+        declaration: Declaration,
+        candidate: Candidate,
+        transport: Transport,
+        session: TransportSession,
+        spec: ReceiverSpec,
+        intake: Intake,
+        lane_group: LaneGroup,
+    ) -> None:
+        self.replica: Replica | None = None
+        """This lane's part in the election. It stays None if `open` finds that the source needs or allows none."""
+        self.obstacle: str | None = None
+        """The reason why the source allows no election."""
+        self.workload = Workload(declaration, intake, lane_group)
+        self._declaration = declaration
+        self._candidate = candidate
+        self._clock = candidate.clock
+        self._transport = transport
+        self._spec = spec
+        self._intake = intake
+        self._standstills = lane_group.history_standstills
+        self._broker_name = transport.peer.name
+        self._wakeup = self._clock.wakeup()
+        self._source = SourceInspector(transport, spec, self._clock)
+        self.gate = ConsumerGate(transport, session, spec, intake, self._wakeup.wake)
+        self._is_closing = False
+        self._close_error: JmsClientError | None = None
+        self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-election", daemon=True)
+
+    @property
+    def is_standby(self) -> bool:
+        """Whether the lane leaves all messages to another replica."""
+        return self.replica is not None and self.replica.role == "standby"
+
+    def open(self, deadline: float | None) -> Receiver:
+        """Return the lane's receiver: the gate, or else a plain consumer. Raises the errors of `TransportSession.open_receiver`.
+
+        Even a standby opens a consumer, so that a wrong name or a missing right fails the start. The lease is read before the
+        consumers are counted, so a holder that opens its consumer in between has changed the lease, and keeps it.
+        """
+        client = self._new_client()
+        with suppress(HistoryUnavailableError):
+            client.read()
+        status = self._source.describe(deadline)
+        consumers = self._source.rivals(status)
+        may_lead = client.outage is None and may_start_active(client.watch, consumers, has_exited=client.has_holder_exited)
+        is_trial = not may_lead and status is not None and status.needs_consumers is False
+        consumer = self.gate.open_consumer(deadline, is_trial=is_trial)
+        status = status or self._source.describe(deadline) or SourceStatus(needs_consumers=None)  # the consumer has created it
+        if consumer.is_stream or not self._is_possible(status, deadline):
+            return self.gate.end_trial(deadline) if is_trial else consumer
+        keeps_consumer = status.needs_consumers is None
+        name = self._declaration.name
+        self._candidate.calls.elections.add(name)
+        self.workload.group_property = group_property(self._transport.capabilities.order_property, keeps_groups=status.keeps_groups)
+        self.replica = Replica(name, client, self.gate, self._source, self.workload, self._clock, keeps_consumer=keeps_consumer)
+        self.replica.begin(consumers, may_lead=may_lead)
+        return self.gate
+
+    def _is_possible(self, status: SourceStatus, deadline: float | None) -> bool:
+        """Return whether the source needs and allows an election, and set `obstacle` if it only needs one."""
+        if broker_keeps_order(self._declaration, self._transport.capabilities.order_property, keeps_groups=status.keeps_groups):
+            return False
+        can_watch = self._source.counts_all or self._source.can_browse(self.gate.session(deadline))
+        self.obstacle = source_obstacle(status, can_watch=can_watch)
+        return self.obstacle is None
+
+    def _new_client(self) -> LeaseClient:
+        """Return the client of the lease that all replicas with this trigger, broker, source and selector share."""
+        candidate = self._candidate
+        spec = self._spec
+        scope = (self._declaration.name, self._servers(), self._broker_name, spec.destination.address, spec.name, spec.selector)
+        return LeaseClient(lease_id(*scope), candidate.owner, candidate.calls, self._clock)
+
+    def _servers(self) -> list[str]:
+        urls = self._candidate.urls
+        if urls is None:
+            return []
+        if self._transport.in_process and not any("store" in endpoint.parameters for endpoint in urls.endpoints):
+            return [self._candidate.owner, *broker_servers(urls)]  # no other process can reach this broker
+        return broker_servers(urls) or sorted(map(str, urls.endpoints))
+
+    def start(self, pipeline: Pipeline) -> None:
+        """Start renewing or watching the lease."""
+        self.workload.pipeline = pipeline
+        self._thread.start()
+
+    def close(self, deadline: float | None) -> None:
+        """Close the session, which returns the unsettled messages, and then end the lease. Idempotent. Raises JmsClientError."""
+        self._is_closing = True
+        self._wakeup.wake()
+        if self._thread.ident is None:
+            self._finish(deadline)
+        else:
+            self._thread.join(self._clock.remaining(deadline))
+        error, self._close_error = self._close_error, None
+        if error is not None:
+            raise error
+
+    # -- the election's thread ----------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        """Take steps until the lane ends. Then hand over at once, because the worker may still wait for a slower trigger."""
+        replica = self.replica
+        assert replica is not None
+        try:
+            while self._wait_for_step(replica.interval):
+                self._step(replica)
+        except Exception as error:  # noqa: BLE001  # the pipeline fails with this error
+            self._intake.closed(error)
+            while self._wait_for_step(BROKER_TIMEOUT):
+                pass
+        self._standstills.pop(self, None)
+        self._finish(self._clock.deadline(BROKER_TIMEOUT))
+
+    def _wait_for_step(self, interval: float) -> bool:
+        """Wait for a multiple of `interval`, at which the other triggers wake too. Return False once the lane has ended."""
+        if not self._has_ended:
+            self._wakeup.wait(MIN_WAIT + interval - (self._clock.monotonic() + MIN_WAIT) % interval)
+        return not self._has_ended
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._is_closing or self.gate.is_closed
+
+    def _step(self, replica: Replica) -> None:
+        try:
+            if self._transport.peer.name != self._broker_name:
+                self._broker_name = self._transport.peer.name
+                replica.restart(self._new_client())
+            replica.step()
+        except JmsClientError as error:  # the next step tries again
+            if isinstance(error, PERMANENT_ERRORS) and not isinstance(error, HistoryUnavailableError):
+                raise
+        if (outage := replica.client.outage) is not None and self.gate.present is None:
+            self._standstills[self] = outage  # a replica that consumes reports the outage when a message meets it
+        else:
+            self._standstills.pop(self, None)
+
+    def _finish(self, deadline: float | None) -> None:
+        try:
+            has_returned_messages = self.gate.close_session(deadline)
+        except JmsClientError as error:
+            self._close_error = error
+            return
+        if has_returned_messages and self.replica is not None and self.replica.client.outage is None:
+            with suppress(JmsClientError):  # a standby then takes over as after a crash
+                self.replica.release()

@@ -1,0 +1,57 @@
+"""The events that say how far a trigger's order holds, and which part a replica has in its election (TR-71)."""
+
+from __future__ import annotations
+
+import logging
+from typing import Literal
+
+from jmsclient.destination import display_name
+from jmsclient.events import emit
+from jmsclient.transport.capabilities import GROUP_ID
+from jmsclient.trigger.declaration.spec import Declaration
+
+Role = Literal["active", "standby", "shared"]
+"""A replica holds the lease, takes no messages, or consumes beside the holder."""
+
+
+def log_role(trigger: str, role: Role, text: str, level: int) -> None:
+    """Log that a replica has a new role."""
+    text = f"trigger {display_name(trigger)!r} {text}"
+    if role == "active":
+        emit("trigger", "replica_active", text, level=level, trigger=trigger)
+    elif role == "standby":
+        emit("trigger", "replica_standby", text, level=level, trigger=trigger)
+    else:
+        emit("trigger", "replica_shared", text, level=level, trigger=trigger)
+
+
+def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: str | None, *, reads_ahead: bool) -> None:
+    """Log how far the order of a trigger without an election holds. Warn if `obstacle` has prevented one."""
+    order_by = declaration.order_key
+    if order_by is None and obstacle is None:
+        return
+    if order_by is None:
+        subject = "its messages"
+    else:
+        subject = f"messages with the same {'order_by key' if order_by.endswith('()') else repr(order_by)}"
+    scope = "; other workers may run them concurrently" if reads_ahead else _scope(order_by, broker_key)
+    text = f"trigger {display_name(declaration.name)!r} keeps {subject} in order within this worker{scope}"
+    if obstacle is not None:
+        text += f". Its replicas elect no active one, because {obstacle}; change that, run one replica, or set ordered=False"
+    level = logging.INFO if obstacle is None else logging.WARNING
+    emit("trigger", "order_within_worker", text, level=level, trigger=declaration.name, order_by=order_by)
+
+
+def _scope(order_by: str | None, broker_key: str | None) -> str:
+    """Describe the order across workers. Brokers keep it only in a group, or on a queue with one active consumer.
+
+    An AMQP client cannot detect such a queue, so the text names it as an exception.
+    """
+    if order_by is not None and order_by == broker_key:
+        return ", and the broker keeps their order across workers"
+    scope = "; other workers may run them concurrently, unless the queue is exclusive or has a single active consumer"
+    if order_by == GROUP_ID:
+        return f"{scope}, or the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"
+    if broker_key is not None:
+        return f"{scope}, or they have the same {broker_key}"
+    return f"{scope}, or they have the same {GROUP_ID} and the broker gives each group to one consumer"

@@ -1,0 +1,222 @@
+"""An election neither purges a queue nor leaves messages behind, whatever the broker lets a replica find out."""
+
+import secrets
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+from jmsclient import Worker, connect
+from jmsclient.trigger.election import election
+from tests.jvm.deployment import Deployment
+from tests.support.amqp.rabbitmq import channel_to
+from tests.support.brokers.artemis import UNBROWSABLE, VISITOR
+from tests.support.brokers.fixtures import started
+from tests.support.brokers.jms_providers import ArtemisCore
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    pytest.mark.rule("TR-71"),
+    pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated"),
+]
+
+PURGING = """<address-setting match="purging.#"><default-purge-on-no-consumers>true</default-purge-on-no-consumers>
+ <default-address-routing-type>ANYCAST</default-address-routing-type></address-setting>"""
+
+
+class PurgingArtemis(ArtemisCore):
+    """An Artemis whose queues under `purging.` lose their messages when their last consumer closes."""
+
+    def prepare(self):
+        super().prepare()
+        self.edit_settings({"</address-settings>": f"{PURGING}</address-settings>"})
+
+
+@pytest.fixture(scope="module")
+def purging_artemis(tmp_path_factory):
+    yield from started(PurgingArtemis, tmp_path_factory)
+
+
+class Replicas(ExitStack):
+    def __init__(self, folder):
+        super().__init__()
+        self.runs = []
+        self.may_run = threading.Event()
+        self.workers = []
+        self._history = f"sqlite:{folder / 'history.db'}"
+
+    def start(self, url, source, **settings):
+        worker = Worker(url, history=self._history)
+
+        @worker.trigger(source, name="book", order_by="customer", concurrency=2, prefetch=2, **settings)
+        def book(order: str):
+            self.runs.append(int(order))
+            self.may_run.wait(TIMEOUT)
+
+        self.workers.append(self.enter_context(worker))
+        return worker.triggers["book"]
+
+    def assert_stop_loses_nothing(self, url, destination):
+        """Stop the first replica while there is a backlog."""
+        send(url, destination, range(20))
+        wait_until(lambda: self.runs)
+        self.workers[0].request_stop()
+        self.may_run.set()
+        wait_until(lambda: sorted(self.runs) == list(range(20)), message=lambda: self.runs)
+
+
+@pytest.fixture
+def replicas(tmp_path):
+    with Replicas(tmp_path) as replicas:
+        yield replicas
+        replicas.may_run.set()
+
+
+def send(url, destination, numbers):
+    with connect(url) as connection:
+        for number in numbers:
+            connection.send(destination, str(number), properties={"customer": "Ada"})
+
+
+def new_name(prefix=""):
+    return f"{prefix}orders{secrets.token_hex(6)}"
+
+
+def as_visitor(broker, url):
+    return url.replace(f"//{broker.user}:", f"//{VISITOR}:", 1)
+
+
+def test_purging_artemis_queue_gets_no_election(purging_artemis, replicas):
+    url, queue = purging_artemis.administrator_url, new_name("purging.")
+    assert [replicas.start(url, queue).role for _ in range(2)] == [None, None]
+    replicas.assert_stop_loses_nothing(url, queue)
+
+
+def test_hand_over_does_not_purge_a_queue_that_the_user_may_not_inspect(purging_artemis, replicas):
+    url, queue = as_visitor(purging_artemis, purging_artemis.administrator_url), new_name("purging.")
+    assert [replicas.start(url, queue).role for _ in range(2)] == ["active", "standby"]
+    replicas.assert_stop_loses_nothing(url, queue)
+    assert replicas.runs == list(range(20))
+
+
+def test_user_who_can_neither_count_nor_browse_gets_no_election(artemis, replicas, caplog):
+    url, queue = artemis.as_application(artemis.url), artemis.strict_queue(UNBROWSABLE)
+    assert [replicas.start(url, queue).role for _ in range(2)] == [None, None]
+    assert "neither count the consumers of its queue nor browse it" in caplog.text
+    replicas.assert_stop_loses_nothing(url, queue)
+
+
+@pytest.mark.parametrize("declaration", [{"auto_delete": True}, {"arguments": {"x-expires": 60_000}}], ids=str)
+def test_rabbitmq_queue_that_is_deleted_when_unused_gets_no_election(rabbitmq42_url, replicas, declaration):
+    with channel_to(rabbitmq42_url) as channel:
+        channel.queue_declare(queue := new_name(), durable=True, **declaration)
+    assert [replicas.start(rabbitmq42_url, queue).role for _ in range(2)] == [None, None]
+    replicas.assert_stop_loses_nothing(rabbitmq42_url, queue)
+
+
+@pytest.mark.parametrize("broker", ["artemis", "broker_j", "rabbitmq42"])
+def test_shared_subscription_is_handed_over_in_order(broker, request, replicas):
+    url, topic = request.getfixturevalue(f"{broker}_url"), f"topic:///{new_name()}"
+    subscription = new_name()
+    if broker == "broker_j":  # it creates no destination on first use
+        with connect(url) as connection:
+            connection.administration.create_topic(topic)
+    assert [replicas.start(url, topic, subscription=subscription).role for _ in range(2)] == ["active", "standby"]
+    replicas.assert_stop_loses_nothing(url, topic)
+    assert replicas.runs == list(range(20))
+
+
+@pytest.mark.parametrize("broker", ["broker_j", "classic"])
+@pytest.mark.full
+def test_queue_is_handed_over_on_other_brokers(broker, request, replicas):
+    url, queue = request.getfixturevalue(f"{broker}_url"), new_name()
+    if broker == "broker_j":
+        with connect(url) as connection:
+            connection.administration.create_queue(queue)
+    assert [replicas.start(url, queue).role for _ in range(2)] == ["active", "standby"]
+    replicas.assert_stop_loses_nothing(url, queue)
+
+
+@pytest.mark.parametrize("may_count", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_one_url_that_leads_to_two_brokers_leaves_no_queue_unconsumed(artemis, purging_artemis, replicas, monkeypatch, may_count):
+    monkeypatch.setattr(election, "broker_servers", lambda _: ["balancer:5672"])
+    queue = new_name()
+    urls = [broker.administrator_url for broker in (artemis, purging_artemis)]
+    triggers = [replicas.start(url if may_count else as_visitor(artemis, url), queue) for url in urls]
+    wait_until(lambda: any(trigger.role != "active" for trigger in triggers))
+    replicas.may_run.set()
+    send(urls[0], queue, range(5))
+    send(urls[1], queue, range(5, 10))
+    wait_until(lambda: sorted(replicas.runs) == list(range(10)), message=lambda: replicas.runs)
+    assert {trigger.role for trigger in triggers} == {"active", "shared"}
+
+
+JAVA_REPLICAS = """
+import threading, time
+from jmsclient import TransientError, TriggerOptions, Worker
+from tests.support.waiting import wait_until
+
+runs, failing = [], {"first"}
+
+def start(name, queue=QUEUE, **settings):
+    worker = Worker(URL, history="sqlite:history.db")
+
+    @worker.trigger(queue, name="book", order_by="customer", concurrency=4, on_retry_failure="suspend", **settings)
+    def book(order: str):
+        if name in failing:
+            raise TransientError("503")
+        runs.append((name, int(order)))
+
+    worker.start()
+    return worker, worker.triggers["book"]
+
+def send(numbers, queue=QUEUE, **properties):
+    for number in numbers:
+        connection.send(queue, str(number), properties={"customer": "Ada", **properties})
+"""
+JAVA_SCENES = {
+    "hand_over_returns_the_messages_that_a_session_holds": """
+(_, first), (_, second) = start("first"), start("second")
+send(range(10))
+wait_until(lambda: len(runs) == 10, message=lambda: runs)
+assert runs == [("second", number) for number in range(10)], runs
+assert (first.role, first.state) == ("standby", "suspended")
+""",
+    "repeated_suspensions_do_not_look_like_another_broker": """
+(_, first), (_, second) = start("first"), start("second")
+second.suspend()  # so that it accepts no offer, but still watches its queue
+failing.clear()
+for number in range(12):
+    first.suspend()
+    time.sleep(0.9)
+    first.resume()
+    send([number])
+    time.sleep(0.2)
+    assert second.role == "standby"
+wait_until(lambda: runs == [("first", number) for number in range(12)], message=lambda: runs)
+""",
+    "purging_queue_gets_no_election": """
+failing.clear()
+(old, first), (_, second) = (start(name, "purging." + QUEUE) for name in ("first", "second"))
+assert (first.role, second.role) == (None, None)
+send(range(20), "purging." + QUEUE)
+old.stop()
+wait_until(lambda: len(runs) == 20, message=lambda: runs)
+""",
+    "groups_let_all_replicas_consume": """
+failing.clear()
+(_, first), (_, second) = start("first"), start("second")
+send(range(10), JMSXGroupID="Ada")
+wait_until(lambda: second.role == "shared")
+wait_until(lambda: send([len(runs)], JMSXGroupID=str(time.time())) or any(name == "second" for name, _ in runs))
+""",
+}
+
+
+@pytest.mark.parametrize("scene", JAVA_SCENES)
+def test_java_client(purging_artemis, tmp_path, scene):
+    with Deployment(purging_artemis.url, tmp_path) as deployment:
+        deployment.script(JAVA_REPLICAS + JAVA_SCENES[scene])

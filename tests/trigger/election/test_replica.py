@@ -1,0 +1,379 @@
+"""Replicas of one trigger on the embedded broker, whose election runs on a clock that the tests move."""
+
+import secrets
+import threading
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+
+from jmsclient import InDoubtError, Status, TransientError, Worker
+from jmsclient.errors import HistoryUnavailableError, InvalidDestinationError
+from jmsclient.history.ids import LEASE_TRIGGER
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.replica_leases import LEASE_TTL
+from jmsclient.jms.connection import connect_to
+from jmsclient.options import ConnectionOptions
+from jmsclient.testing import ScriptedBackend
+from jmsclient.testing.fixture.fast_forward_clock import FastForwardClock
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
+from jmsclient.transport.registry import parse_failover_urls
+from jmsclient.trigger.election import election
+from jmsclient.trigger.election.gate import ConsumerGate
+from jmsclient.worker.worker import config_of
+from jmsclient_embedded.local.transport import EmbeddedTransport
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-71")
+
+
+class SharedHistory(MemoryHistory):
+    """A history that counts the calls for leases, and refuses them while `is_down`."""
+
+    def __init__(self, clock):
+        super().__init__(clock=clock)
+        self.durable = True
+        self.is_down = False
+        self.lease_calls = []
+
+    def _note(self, trigger, size):
+        if trigger == LEASE_TRIGGER:
+            self.lease_calls.append(size)
+            if self.is_down:
+                raise HistoryUnavailableError("switched off")
+
+    def exchange(self, commands):
+        if commands:
+            self._note(commands[0].trigger, len(commands))
+        return super().exchange(commands)
+
+    def lookup_many(self, trigger, ids):
+        self._note(trigger, len(ids := list(ids)))
+        return super().lookup_many(trigger, ids)
+
+
+class Deployment(ExitStack):
+    def __init__(self):
+        super().__init__()
+        self.clock = FastForwardClock()
+        self.history = SharedHistory(self.clock)
+        self.callback(self.history.close)
+        self.url = f"embedded:{secrets.token_hex(4)}"
+        self.connection = self.connect(self.url)
+        self.workers = {}
+        self.runs = []
+
+    def connect(self, url):
+        urls = parse_failover_urls(url, clock=self.clock)
+        return self.enter_context(connect_to(urls, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()))
+
+    def start(self, name, handler=None, *, url=None, source="orders", **settings):
+        """Start a replica, and return its trigger."""
+        worker = self.workers[name] = Worker(url or self.url, history=self.history)
+        config_of(worker).clock = self.clock
+
+        def book(order: str):
+            if handler is not None:
+                handler(int(order))
+            self.runs.append((name, int(order)))
+
+        worker.trigger(source, **{"name": "book", "order_by": "customer", "concurrency": 4, **settings})(book)
+        self.enter_context(worker)
+        return worker.triggers["book"]
+
+    def send(self, numbers, destination="orders", connection=None, **properties):
+        for number in numbers:
+            (connection or self.connection).send(destination, str(number), properties={"customer": "Ada", **properties})
+
+    def consumers(self):
+        return self.connection.administration.statistics("orders").consumers_current
+
+    def run_until(self, condition):
+        """Let time pass until the condition holds, in steps in which each replica can take its turn."""
+        wait_until(lambda: condition() or self.clock.skip_to_next_deadline(0.25, 0.0) < 0, message=lambda: self.runs)
+
+    def run_for(self, seconds):
+        end = self.clock.monotonic() + seconds
+        self.run_until(lambda: self.clock.monotonic() >= end)
+
+
+@pytest.fixture
+def deployment():
+    with Deployment() as deployment:
+        yield deployment
+
+
+def ignore(order: str):
+    pass
+
+
+def describe_sources(monkeypatch, **changes):
+    """Make the embedded broker report these facts about every source."""
+    original = EmbeddedTransport.source_status
+    monkeypatch.setattr(EmbeddedTransport, "source_status", lambda *arguments: replace(original(*arguments), **changes))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"order_by": True},
+        {"order_by": None, "concurrency": 1, "ordered": True},
+        {"selector": "customer = 'Ada'"},
+        {"source": "topic:///orders", "subscription": "billing"},
+    ],
+    ids=str,
+)
+def test_standby_takes_nothing_until_the_active_replica_stops(deployment, settings):
+    first, second = (deployment.start(name, **settings) for name in "ab")
+    assert (first.role, second.role, second.state, second.running) == ("active", "standby", "enabled", True)
+    assert second.active_replica == first.active_replica is not None
+    deployment.send(range(5), settings.get("source", "orders"))
+    deployment.run_for(6)
+    deployment.workers["a"].stop()
+    deployment.send(range(5, 10), settings.get("source", "orders"))
+    deployment.run_until(lambda: len(deployment.runs) == 10)
+    assert deployment.runs == [("a" if number < 5 else "b", number) for number in range(10)]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"ordered": False}, {"order_by": None}, {"order_by": None, "concurrency": 1}, {"history_unavailable": "run"}],
+    ids=str,
+)
+def test_all_replicas_consume_without_an_election(deployment, settings):
+    assert [deployment.start(name, **settings).role for name in "ab"] == [None, None]
+    assert deployment.consumers() == 2
+    assert deployment.history.lease_calls == []
+
+
+def test_order_by_with_ordered_false_keeps_the_order_within_the_process(deployment):
+    deployment.send(range(6))
+    deployment.start("a", lambda order: time.sleep(0.01 * (order == 0)), ordered=False)
+    wait_until(lambda: len(deployment.runs) == 6)
+    assert [order for _, order in deployment.runs] == list(range(6))
+
+
+def test_other_selectors_and_brokers_have_their_own_leases(deployment):
+    triggers = [deployment.start("a"), deployment.start("b", selector="a = 1"), deployment.start("c", url="embedded:other")]
+    assert [trigger.role for trigger in triggers] == ["active"] * 3
+
+
+def test_standby_fails_at_its_start_if_it_could_not_consume(deployment, monkeypatch):
+    def refuse(*_, **__):
+        raise InvalidDestinationError("no right to consume")
+
+    deployment.start("a")
+    monkeypatch.setattr(ConsumerGate, "open_consumer", refuse)
+    with pytest.raises(InvalidDestinationError):
+        deployment.start("b")
+
+
+def test_trigger_hands_over_while_its_worker_waits_for_a_slower_trigger(deployment):
+    began, may_end = threading.Event(), threading.Event()
+
+    def report(text: str):
+        began.set()
+        may_end.wait(TIMEOUT)
+
+    old = Worker(deployment.url, history=deployment.history)
+    config_of(old).clock = deployment.clock
+    old.trigger("reports")(report)
+    old.trigger("orders", name="book", order_by="customer")(ignore)
+    with old:
+        new = deployment.start("new")
+        deployment.send([0], "reports")
+        assert began.wait(TIMEOUT)
+        old.request_stop(3600)
+        deployment.run_until(lambda: new.role == "active")
+        may_end.set()
+
+
+def test_disabled_replica_hands_over_and_returns_as_a_standby(deployment):
+    first, second = (deployment.start(name) for name in "ab")
+    first.disable()
+    deployment.run_until(lambda: second.role == "active" and deployment.consumers() == 1)
+    assert first.role is None
+    first.enable()
+    assert first.role == "standby"
+
+
+def test_suspended_replica_hands_over_only_to_a_healthy_standby(deployment):
+    first, second = (deployment.start(name) for name in "ab")
+    second.suspend()
+    wait_until(lambda: second.state == "suspended")
+    first.suspend()
+    deployment.run_for(5)
+    assert (first.role, second.role) == ("active", "standby")
+    second.resume()
+    deployment.send(range(3))
+    deployment.run_until(lambda: len(deployment.runs) == 3)
+    assert (first.role, deployment.runs) == ("standby", [("b", 0), ("b", 1), ("b", 2)])
+
+
+def test_failures_pass_the_queue_on_only_once_in_ten_minutes(deployment):
+    def fail(order):
+        raise TransientError("503")
+
+    first, second = (deployment.start(name, fail, on_retry_failure="suspend") for name in "ab")
+    deployment.send(range(3))
+    deployment.run_until(lambda: second.state == "suspended")
+    third = deployment.start("c")
+    deployment.run_for(8)
+    assert [trigger.role for trigger in (first, second, third)] == ["standby", "active", "standby"]
+    deployment.clock.advance(600)
+    deployment.run_until(lambda: len(deployment.runs) == 3)
+    assert deployment.runs == [("c", 0), ("c", 1), ("c", 2)]
+
+
+def test_active_replica_keeps_consuming_and_its_lease_through_an_outage(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    deployment.history.is_down = True
+    deployment.run_until(lambda: second.standstills["history"] is not None)
+    deployment.clock.advance(LEASE_TTL + 1)
+    deployment.send([0])
+    deployment.run_until(lambda: deployment.runs)
+    deployment.history.is_down = False
+    deployment.run_for(5)
+    assert (first.role, second.role, deployment.runs) == ("active", "standby", [("a", 0)])
+    assert second.standstills["history"] is None
+
+
+def test_replica_that_starts_during_an_outage_is_elected_after_it(deployment):
+    deployment.history.is_down = True
+    trigger = deployment.start("a")
+    assert (trigger.role, trigger.active_replica) == ("standby", None)
+    deployment.history.is_down = False
+    deployment.send([0])
+    deployment.run_until(lambda: deployment.runs)
+
+
+def test_standby_runs_no_decided_message(deployment):
+    def doubt(order):
+        raise InDoubtError("no answer")
+
+    first = deployment.start("a", doubt)
+    deployment.send([0])
+    [parked] = wait_until(deployment.history.in_doubt)
+    second = deployment.start("b")
+    second.suspend()
+    first.suspend()
+    wait_until(lambda: first.state == second.state == "suspended")
+    deployment.history.decide("book", parked.id, Status.NEW, "operator")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
+        deployment.run_for(2)
+        second.resume()
+        deployment.run_for(12)
+        assert deployment.runs == []
+    deployment.run_until(lambda: deployment.runs == [("b", 0)])
+
+
+def test_all_replicas_consume_while_the_broker_keeps_the_groups(deployment, monkeypatch):
+    describe_sources(monkeypatch, keeps_groups=True)
+    first, second = (deployment.start(name) for name in "ab")
+    deployment.send(range(10), JMSXGroupID="Ada")
+    deployment.run_until(lambda: second.role == "shared" and deployment.consumers() == 2)
+    deployment.run_until(lambda: deployment.send([0]) or second.role == "standby")
+    wait_until(lambda: deployment.consumers() == 1)
+    assert first.role == "active"
+
+
+def test_groups_that_the_broker_keeps_need_no_election(deployment, monkeypatch):
+    describe_sources(monkeypatch, keeps_groups=True)
+    assert deployment.start("a", order_by=True).role is None
+
+
+@pytest.mark.parametrize("changes", [{}, {"consumers": None}], ids=["counting", "browsing"])
+def test_one_url_that_leads_to_two_brokers_leaves_no_queue_unconsumed(deployment, monkeypatch, caplog, changes):
+    describe_sources(monkeypatch, **changes)
+    monkeypatch.setattr(election, "broker_servers", lambda _: ["balancer:5672"])
+    with deployment.connect("embedded:second") as second_broker:
+        triggers = [deployment.start("a"), deployment.start("b", url="embedded:second")]
+        deployment.run_until(lambda: any(trigger.role != "active" for trigger in triggers))
+        deployment.send([0])
+        deployment.send([1], connection=second_broker)
+        deployment.run_until(lambda: sorted(deployment.runs) == [("a", 0), ("b", 1)])
+        assert {trigger.role for trigger in triggers} == {"active", "shared"}
+    assert "seems to reach another broker" in caplog.text
+
+
+def test_queue_that_needs_its_consumers_gets_no_election(deployment, monkeypatch, caplog):
+    describe_sources(monkeypatch, needs_consumers=True)
+    assert [deployment.start(name).role for name in "ab"] == [None, None]
+    assert deployment.consumers() == 2
+    assert "elect no active one, because its queue may lose or hold back messages" in caplog.text
+
+
+def test_standby_keeps_an_idle_consumer_if_the_queue_might_purge(deployment, monkeypatch):
+    describe_sources(monkeypatch, needs_consumers=None, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    deployment.send(range(4))
+    deployment.run_until(lambda: len(deployment.runs) == 4)
+    assert (deployment.consumers(), {name for name, _ in deployment.runs}) == (2, {"a"})
+    first.suspend()
+    deployment.run_until(lambda: second.role == "active" and deployment.consumers() == 2)
+
+
+@pytest.mark.parametrize(
+    ("browse", "settings", "has_records", "reason"),
+    [
+        (False, {}, True, "a standby could neither count the consumers of its queue nor browse it"),
+        (True, {}, False, "SharedHistory cannot store a lease"),
+        (True, {"history": None}, True, "it has no durable history"),
+        (True, {"history_unavailable": "run"}, True, "it has history_unavailable='run'"),
+        (True, {"order_by": None, "concurrency": 1, "ordered": True, "transacted": True}, True, "it is transacted"),
+    ],
+)
+def test_start_warns_if_no_election_is_possible(deployment, caplog, browse, settings, has_records, reason):
+    deployment.history.supports_records = has_records
+    backend = deployment.enter_context(ScriptedBackend(replace(DEFAULT_CAPABILITIES, browse=browse)))
+    assert deployment.start("a", url=backend.url, **settings).role is None
+    backend.deliver("orders", ["1"])
+    wait_until(lambda: deployment.runs)
+    [warning] = [record for record in caplog.records if "in order within this worker" in record.message]
+    assert warning.levelname == "WARNING"
+    assert f"because {reason}; change that" in warning.message
+
+
+def test_worker_combines_the_calls_of_its_triggers(deployment):
+    for _ in range(2):
+        worker = Worker(deployment.url, history=deployment.history)
+        for number in range(5):
+            worker.trigger(f"queue{number}", order_by="customer")(ignore)
+        deployment.enter_context(worker)
+    deployment.history.lease_calls.clear()
+    wait_until(lambda: 5 in deployment.history.lease_calls)
+
+
+def test_lease_expires_and_is_no_entry_of_its_trigger(deployment):
+    deployment.start("a")
+    deployment.workers["a"].stop()
+    assert deployment.history.statistics() == {"lease": 1}
+    assert deployment.history.triggers_with_entries(["book"]) == set()
+    deployment.clock.advance(LEASE_TTL + 1)
+    assert deployment.history.statistics() == {}
+
+
+def test_fixture_reaches_the_election(jms):
+    runs = []
+    workers = [Worker(history="sqlite:history.db", name="shop") for _ in range(2)]
+
+    def start(name, worker):
+        @worker.trigger("orders", order_by="customer")
+        def book(order: str):
+            runs.append(name)
+
+        jms.run(worker)
+
+    start("a", workers[0])
+    start("b", workers[1])
+    assert workers[1].triggers["orders"].role == "standby"
+    jms.send("orders", "first")
+    jms.settled()
+    jms.stop(workers[0])
+    jms.send("orders", "second")
+    jms.settled()
+    assert runs == ["a", "b"]
