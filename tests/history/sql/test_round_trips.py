@@ -10,7 +10,8 @@ import psycopg
 import pytest
 
 from jmsclient.errors import IllegalStateError, LeaseLostError
-from jmsclient.history import Claim, Complete, SqlHistory, State
+from jmsclient.history import Claim, Complete, Replace, SqlHistory, State
+from jmsclient.history.sql.batch import EntryBatch
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.postgresql.psycopg import PREPARE_AFTER
 from tests.support.environment import unavailable
@@ -149,3 +150,16 @@ def test_handler_that_rolls_back_does_not_complete_its_message(ledger):
     with pytest.raises(IllegalStateError, match="committed or rolled back"):
         ledger.process("a", then=lambda connection: connection.rollback())
     assert ledger.result("a") == (State.PROCESSING, 0)
+
+
+def test_postgresql_replaces_unchanged_records_without_reading_them(postgresql_url, monkeypatch):
+    record = partial(Replace, trigger="t", id="a\\b", source="steps")
+    with SqlHistory(partial(psycopg.connect, postgresql_url), namespace=uuid4().hex, operation_timeout=TIMEOUT) as history:
+        history.trust()
+        with monkeypatch.context() as patch:
+            patch.delattr(EntryBatch, "_load")
+            replies = history.exchange([record(token="first", value=b"1")])
+            claim = Claim(trigger="t", id="other", token="mine", despite_loss=True)
+            replies += history.exchange([record(token="second", expected="first", value=b"2"), claim])
+        assert [reply.done for reply in replies] == [True] * 3
+        assert history.lookup("t", "a\\b", source="steps").value == b"2"

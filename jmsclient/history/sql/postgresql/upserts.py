@@ -1,9 +1,9 @@
 # ruff: noqa: S608  statements are built from constants
 """Reads and writes many history entries on PostgreSQL in a fixed number of round trips.
 
-One upsert performs the two common transitions: claiming a new id, and completing a claim with its own token. It must write the same
-rows as `entries.apply`, which handles all other commands. No query plan depends on table statistics, because they lag behind a
-growing history.
+One upsert performs the two common transitions: claiming a new id, and completing a claim with its own token. A second one replaces
+unchanged records. They must write the same rows as `entries.apply`, which handles all other commands. No query plan depends on
+table statistics, because they lag behind a growing history.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Any
 
-from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply
+from jmsclient.history.entries import VERSION, Claim, Command, Complete, Replace, Reply, State
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
 from jmsclient.history.sql.rows import COLUMNS
 from jmsclient.history.sql.statements import ALL_COLUMNS, UNPARK, WRITE
@@ -47,6 +47,19 @@ UPSERT_AND_UNPARK = f"""WITH written AS ({_ANY_EXPIRY}, namespace, trigger_id, s
         WHERE p.namespace = w.namespace AND p.trigger_id = w.trigger_id AND p.source = w.source AND p.id = w.id)
         FROM written w WHERE w.state = 'completed')))
     SELECT id, fencing_token, attempt FROM written"""
+# The comparison can precede the write, because `LOCK` keeps other writers away. The result has the defaults of `Reply`.
+_REPLACE = f"""INSERT INTO jmsclient_entries (namespace, trigger_id, source, id, state, token, fencing_token, lease_until, attempt,
+        started_at, updated_at, expires_at, body_hash, copies, version)
+    SELECT namespace, trigger, source, id, '{State.RECORD.value}', token, trunc(now * 1000000), now, 1,
+        now, now, now + ttl, decode(value, 'hex'), 0, {VERSION}
+    FROM (SELECT date_part('epoch', clock_timestamp()) + ? AS now) AS clock, json_to_recordset(?) AS r (namespace text,
+        trigger text, source text, id text, token text, expected text, ttl float8, value text)
+    WHERE coalesce((SELECT (e.state = '{State.RECORD.value}' AND e.version = {VERSION} AND e.token = r.expected) IS TRUE
+        FROM jmsclient_entries e WHERE e.namespace = r.namespace AND e.trigger_id = r.trigger AND e.source = r.source
+        AND e.id = r.id AND e.expires_at > now), r.expected IS NULL)
+    {WRITE[WRITE.index("ON CONFLICT") :]}
+    RETURNING id, 0, 1"""
+_UPSERT_AND_REPLACE = f"WITH entries AS ({UPSERT}), records AS ({_REPLACE}) TABLE entries UNION ALL TABLE records"
 # These two take the locks in the same statement, which still sees the rows that a lock's previous holder has committed.
 _CLAIM_SETTINGS = "WHERE set_config('lock_timeout', ?, true) || set_config('synchronous_commit', 'off', true) <> ''"
 LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
@@ -76,6 +89,21 @@ def upsert_values(namespace: str, commands: Sequence[Command], clock_offset: flo
             batches.setdefault(shared, []).append(command)
     records = [_batch_as_json_record(namespace, shared, batch) for shared, batch in batches.items()]
     return lock_names(namespace, commands), clock_offset, to_json(records)
+
+
+def upsert_statement(namespace: str, commands: Sequence[Command], clock_offset: float) -> tuple[str, tuple[Any, ...]]:
+    """Return the statement for the commands that have a fast path, and the values for `LOCK` followed by it."""
+    values = upsert_values(namespace, commands, clock_offset)
+    if any(isinstance(command, Claim) and command.decided for command in commands):
+        return UPSERT_AND_UNPARK, values
+    replacements = [command for command in commands if isinstance(command, Replace) and command.caution == 0]
+    if not replacements:
+        return UPSERT, values
+    counts = Counter([command.id for command in commands])
+    records = to_json([_replacement_as_json_record(namespace, command) for command in replacements if counts[command.id] == 1])
+    if len(replacements) == len(commands):
+        return _REPLACE, (values[0], clock_offset, records)
+    return _UPSERT_AND_REPLACE, (*values, clock_offset, records)
 
 
 def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Reply | None]:
@@ -129,6 +157,19 @@ def _shared_values(command: Command) -> tuple[Any, ...] | None:
     if isinstance(command, Complete) and command.outcome != "joined" and command.body_hash is None:
         return command.trigger, command.source, "completed", 0.0, command.history_ttl, command.outcome, None
     return None
+
+
+def _replacement_as_json_record(namespace: str, command: Replace) -> dict[str, Any]:
+    return {
+        "namespace": escape(namespace),
+        "trigger": escape(command.trigger),
+        "source": escape(command.source),
+        "id": escape(command.id),
+        "token": command.token,
+        "expected": command.expected,
+        "ttl": str(command.history_ttl),
+        "value": command.value.hex(),
+    }
 
 
 def _batch_as_json_record(namespace: str, shared: tuple[Any, ...], commands: Sequence[Command]) -> dict[str, Any]:
