@@ -1,4 +1,4 @@
-"""Shows and decides the recorded steps of a message, for the commands `in-doubt` and `history` (TR-90)."""
+"""Shows and decides the recorded steps of a message, for the commands `in-doubt` and `history` (TR-87)."""
 
 from __future__ import annotations
 

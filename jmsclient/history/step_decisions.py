@@ -1,4 +1,4 @@
-"""Reads a message's recorded steps, and applies an operator's decisions to them (TR-90)."""
+"""Reads a message's recorded steps, and applies an operator's decisions to them (TR-87)."""
 
 from __future__ import annotations
 

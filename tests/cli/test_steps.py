@@ -1,4 +1,4 @@
-"""The commands show, decide and erase the recorded steps of a message (TR-90)."""
+"""The commands show, decide and erase the recorded steps of a message (TR-87)."""
 
 import json
 
@@ -10,7 +10,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from tests.support.cli import json_lines
 
-pytestmark = pytest.mark.rule("TR-90")
+pytestmark = pytest.mark.rule("TR-87")
 HISTORY = ("--history", "sqlite:history.db")
 RESERVED = StoredStep("done", 86400.0, "shelf 4")
 TIMED_OUT = StoredStep("doubted", 86401.0, needs_result=True, note="ended with TimeoutError: \x1b")

@@ -1,4 +1,4 @@
-"""The stored form of a message's steps stays readable, and an unknown one is never taken for an empty one (TR-90)."""
+"""The stored form of a message's steps stays readable, and an unknown one is never taken for an empty one (TR-87)."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from jmsclient import IllegalStateError
 from jmsclient.history import Entry, State
 from jmsclient.history.steps import Ledger, StoredStep
 
-pytestmark = pytest.mark.rule("TR-90")
+pytestmark = pytest.mark.rule("TR-87")
 FORMAT_1 = (
     '[1,7,"0123456789abcdef",true,{"reserve":["done",1.5,0],"pay":["started",2.5,null,"run-1",true],'
     '"book":["done",3.5,"é",null,false,null,"on call"]}]'

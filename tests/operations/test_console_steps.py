@@ -1,4 +1,4 @@
-"""The person on call decides an unfinished step on the message's page (TR-90)."""
+"""The person on call decides an unfinished step on the message's page (TR-87)."""
 
 import json
 
@@ -9,7 +9,7 @@ from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import BEARER, HOSTILE, Shop
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.timeout(400), pytest.mark.rule("TR-90")]
+pytestmark = [pytest.mark.timeout(400), pytest.mark.rule("TR-87")]
 
 
 @pytest.fixture(autouse=True)

@@ -166,7 +166,7 @@ def test_calls_that_end_together_send_side_by_side(monkeypatch):
 @pytest.mark.rule("IF-46")
 def test_trigger_receives_ahead_only_while_its_history_is_trusted(backend, tmp_path, monkeypatch):
     worker, gate, is_cautious = Worker(backend.url, history=f"sqlite:{tmp_path}/history.db"), threading.Semaphore(0), []
-    monkeypatch.setattr(SqliteConnection, "is_cautious", lambda *_: bool(is_cautious))
+    monkeypatch.setattr(SqliteConnection, "since_loss", lambda *_: 0 if is_cautious else 1e99)
 
     @worker.trigger("other", concurrency=2)
     def book(message: Message):

@@ -25,6 +25,7 @@ from jmsclient.history.entries import (
     Forget,
     Join,
     Park,
+    Read,
     Release,
     Renew,
     Replace,
@@ -118,6 +119,7 @@ VERBS: dict[type[Command], str] = {
     Join: "join",
     Forget: "forget",
     Abandon: "abandon",
+    Read: "read",
     Replace: "replace",
 }
 
@@ -201,6 +203,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
         case Join():
             expires = _microseconds(command.expires)
             return command.prefix, command.line, command.needed, expires, command.frame, _encode_optional(command.failed_run)
+        case Read():
+            return ()
         case Replace():
             return _encode_optional(command.expected), _microseconds(command.caution), command.value
     raise TypeError(f"not a history command: {command!r}")

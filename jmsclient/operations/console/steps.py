@@ -1,4 +1,4 @@
-"""Describes the recorded steps of a parked message for the console (TR-90)."""
+"""Describes the recorded steps of a parked message for the console (TR-87)."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from jmsclient.history import DocumentHistory, Entry, Replace, Reply, State
+from jmsclient.history import DocumentHistory, Entry, Read, Replace, Reply, State
 from jmsclient.testing.history_conformance.steps import TRIGGER
 
 KIND = "steps"
@@ -61,6 +61,13 @@ class RecordChecks:
         reply = write(records, "mine", b"refused", expected)
         assert not reply.done
         assert version(reply.entry) == read(records) == ("theirs", b"kept")
+
+    def test_read_returns_an_entry_or_a_record(self, records: DocumentHistory) -> None:
+        write(records, "mine", b"value")
+        records.claim(TRIGGER, "m", source="uuid")
+        reads = [Read(trigger=TRIGGER, id="m", source=source, token="") for source in (KIND, "uuid", "key")]
+        record, entry, missing = (reply.entry for reply in records.exchange(reads))
+        assert (version(record), entry and entry.state, missing) == (("mine", b"value"), State.PROCESSING, None)
 
     def test_missing_record_is_not_replaced(self, records: DocumentHistory) -> None:
         reply = write(records, "mine", b"refused", "lost")

@@ -1,6 +1,6 @@
 """Calls the steps of one handler call, and decides what their errors mean for its message.
 
-Rules: TR-90.
+Rules: TR-87.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from jmsclient.errors import (
     describe_error,
     doubt_in,
 )
-from jmsclient.history.steps import Ledger, StoredStep, as_stored
+from jmsclient.history.steps import UNENDED, Ledger, StoredStep, as_stored
 from jmsclient.trigger.steps import rules
 from jmsclient.trigger.steps.writer import MessageLedger, Writer
 
@@ -42,7 +42,7 @@ _Effects = Generator[Future[Ledger] | Callable[[], Any], Any, Any]
 """Yields each write to wait for, and the function to call. Plain and async steps differ only in how they do that."""
 
 
-class Report(Protocol):
+class StepReporter(Protocol):
     def __call__(self, event: str, level: int, text: str, *, step: str) -> None: ...
 
 
@@ -59,7 +59,7 @@ class CallSteps:
         run: rules.Run,
         *,
         has_ended: Callable[[], bool] = lambda: False,
-        report: Report = lambda event, level, text, step: None,
+        report: StepReporter = lambda event, level, text, step: None,
     ) -> None:
         self._change = partial(writer.submit, ledger)
         self._run = run
@@ -104,7 +104,7 @@ class CallSteps:
             self._report("step_skipped", logging.DEBUG, f"skips its finished step {name!r}", step=name)
             return as_stored(step.result)
         if not self._run.has_started(step):
-            raise self._unfinished(name, step.note or "was started by another run, which has not finished it")
+            raise self._unfinished(name, step.note or UNENDED)
         self._report("step_started", logging.DEBUG, f"starts the step {name!r}", step=name)
         outer = current_step.set(name)
         try:

@@ -1,7 +1,7 @@
 """How one handler call changes its message's ledger. The functions are pure, and return None if nothing has to be written.
 
 A step is recorded as started before its function is called, and again when the function has ended. A run calls the function only if
-it has written that start itself. Rules: TR-90.
+it has written that start itself. Rules: TR-87.
 """
 
 from __future__ import annotations

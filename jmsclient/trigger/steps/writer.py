@@ -1,6 +1,6 @@
 """Writes the ledgers of a lane's messages on one thread, so that the steps of concurrent handlers share their exchanges.
 
-Rules: TR-90.
+Rules: TR-87.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient import TriggerOptions, Worker, connect
 from jmsclient.cli.main import main
-from jmsclient.history import Abandon, State, open_history
+from jmsclient.history import Read, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.testing import ScriptedBackend
@@ -97,7 +97,7 @@ def test_abandoned_entry_with_namespaces_is_taken_over_and_completed():
 
 def test_both_earlier_forms_are_read_in_one_round_trip(monkeypatch):
     def exchange(commands):
-        reads.append([command.id for command in commands if isinstance(command, Abandon)])
+        reads.append([command.id for command in commands if isinstance(command, Read)])
         return MemoryHistory.exchange(history, commands)
 
     history, reads = MemoryHistory(), []

@@ -181,7 +181,9 @@ def test_failures_return_the_buffer_once_with_a_durable_history(backend, tmp_pat
 @pytest.mark.rule("TR-59")
 @pytest.mark.parametrize("case", ["none", "cautious", "bypassed", "ordered"])
 def test_failures_keep_the_messages_that_a_release_would_harm(backend, tmp_path, monkeypatch, caplog, case):
-    monkeypatch.setattr("jmsclient.history.sql.sqlite.connection.SqliteConnection.is_cautious", lambda *_: case == "cautious")
+    monkeypatch.setattr(
+        "jmsclient.history.sql.sqlite.connection.SqliteConnection.since_loss", lambda *_: 0 if case == "cautious" else 1e99
+    )
     backend.deliver(Q, ORDERS[:6], persistent=case != "bypassed")
     worker = Worker(backend.url, history=None if case == "none" else f"sqlite:{tmp_path}/history.db")
 

@@ -13,7 +13,7 @@ from tests.support.environment import needs_lua
 from tests.support.payments import Payments
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = pytest.mark.rule("TR-90")
+pytestmark = pytest.mark.rule("TR-87")
 DAY = 86400
 
 

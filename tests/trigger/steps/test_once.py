@@ -25,7 +25,7 @@ from jmsclient.trigger.steps import call_steps, writer
 from tests.support.payments import DurableHistory
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = pytest.mark.rule("TR-90")
+pytestmark = pytest.mark.rule("TR-87")
 styles = pytest.mark.parametrize("style", ["plain", "async"])
 
 

@@ -14,7 +14,7 @@ from tests.support.payments import Payments
 from tests.support.servers.redis import RedisServer, retry_until
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.rule("TR-90")
+pytestmark = pytest.mark.rule("TR-87")
 
 
 def pay_through_a_doubt_and_a_dead_letter(payments):
