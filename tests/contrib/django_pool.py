@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 from contextlib import ExitStack
 from uuid import uuid4
 
@@ -12,7 +13,9 @@ from shop.models import Order
 
 from jmsclient import Middleware, connect
 from jmsclient.contrib.django import DjangoWorker, connections
+from jmsclient.contrib.django import pool as pools
 from jmsclient.history import HistoryTransaction
+from tests.support.brokers.launching import free_port
 from tests.support.servers.firewall import Firewall
 from tests.support.waiting import wait_until
 
@@ -108,6 +111,42 @@ def test_silent_connections_fail_no_message(shop, firewall, handler, monkeypatch
     monkeypatch.setattr(connections, "PING_TIMEOUT", 1.0)
     shop.start(handler)
     firewall.drop_connections()
+    shop.assert_further_orders_are_booked()
+
+
+@pytest.mark.parametrize("handler", [plain, awaited, atomic])
+def test_waiting_handler_resumes_after_the_pool_has_given_up(shop, pool, firewall, handler, monkeypatch):
+    monkeypatch.setattr(pools, "RECONNECT_TIMEOUT", 0.1)
+    monkeypatch.setattr(pools, "REFILL_INTERVAL", 0.5)
+    shop.start(handler)
+
+    def end_outage():
+        wait_until(lambda: pool.get_stats().get("requests_waiting") and not pool.get_stats()["pool_size"])
+        pool.kwargs.update(port=firewall.port)
+
+    pool.kwargs.update(port=free_port())
+    end_connections()
+    threading.Thread(target=end_outage).start()
+    shop.assert_further_orders_are_booked()
+
+
+@pytest.mark.parametrize("handler", [plain, awaited, atomic])
+def test_handler_waits_although_the_pools_queue_is_full(shop, pool, handler):
+    shop.start(handler)
+    pool.max_waiting = 1
+    taken = [pool.getconn() for _ in range(SIZE)]
+
+    def wait_in_queue():
+        pool.putconn(pool.getconn())
+
+    def free_the_pool():
+        wait_until(lambda: pool.get_stats().get("requests_errors"))
+        for raw in taken:
+            pool.putconn(raw)
+
+    threading.Thread(target=wait_in_queue).start()
+    wait_until(lambda: pool.get_stats()["requests_waiting"])
+    threading.Thread(target=free_the_pool).start()
     shop.assert_further_orders_are_booked()
 
 

@@ -14,8 +14,16 @@ from operator import itemgetter
 from typing import Any
 
 from jmsclient.clock import monotonic
-from jmsclient.errors import ConfigurationError
-from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
+from jmsclient.errors import ConfigurationError, HistoryDataError
+from jmsclient.history.failures import (
+    DatabaseDisconnectedError,
+    causes,
+    driver_error,
+    history_error,
+    is_constraint_refusal,
+    is_write_outage,
+    sqlstate,
+)
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS, EXPECTED_SOURCE, load
 
 TIMEOUT_MARGIN = 1.0
@@ -351,7 +359,7 @@ def atomic(driver: Driver) -> Iterator[None]:
 
 
 @contextmanager
-def history_errors(driver: Driver) -> Iterator[None]:
+def history_errors(driver: Driver, *, at_handlers_commit: bool = False) -> Iterator[None]:
     """Translate the driver's errors in the block into history errors."""
     try:
         yield
@@ -363,6 +371,8 @@ def history_errors(driver: Driver) -> Iterator[None]:
         else:
             advice = load(DIALECTS[driver.database]).advice_for(cause)
         text = f"the history's database: {type(error).__name__}: {error}{advice}"
+        if at_handlers_commit and not driver.is_lost and is_constraint_refusal(cause):
+            raise HistoryDataError(text) from error
         raise (DatabaseDisconnectedError(text) if driver.is_lost else history_error(text, error)) from error
 
 

@@ -97,7 +97,7 @@ class SqlSource(ABC):
                 self._handler_connections.add(driver)
                 yield driver
                 if not driver.is_committed:
-                    with self._watchdog.limit(driver, self._time_limit), history_errors(driver):
+                    with self._watchdog.limit(driver, self._time_limit), history_errors(driver, at_handlers_commit=True):
                         driver.commit()
         except BaseException as error:
             self._roll_back(driver, error)

@@ -7,7 +7,9 @@ import psycopg
 import pytest
 
 from jmsclient import Delivery, HistorySetupError, Worker, connect
-from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.errors import HistoryDataError, HistoryUnavailableError
+from jmsclient.history import Complete, HistoryTransaction, SqlHistory, open_history
+from jmsclient.history.commands import Outgoing
 
 pytestmark = pytest.mark.real
 
@@ -72,6 +74,42 @@ def test_deferred_constraint_fails_only_its_message(database):
         booked, dead_letter = session.create_consumer("booked"), session.create_consumer("DLQ").receive(30)
         assert [booked.receive(30).body for _ in range(2)] == ["1", "2"]
     assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ("1", "history_refused")
+
+
+def refuse(database, table, when, code="P0001", condition="true"):
+    with psycopg.connect(database) as admin:
+        body = f"BEGIN IF {condition} THEN RAISE EXCEPTION 'refused' USING ERRCODE = '{code}'; END IF; RETURN NEW; END"
+        admin.execute(f"CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ {body} $$")
+        admin.execute(
+            f"CREATE CONSTRAINT TRIGGER refuse AFTER INSERT OR UPDATE ON {table} {when} FOR EACH ROW EXECUTE FUNCTION refuse()"
+        )
+
+
+@pytest.mark.parametrize("encoding", ["UTF8"])
+@pytest.mark.parametrize("sends", [False, True], ids=["one round trip", "separate commit"])
+@pytest.mark.parametrize(("code", "is_refusal"), [("P0001", True), ("LG001", True), ("53100", False), ("40001", False)])
+def test_constraint_trigger_at_a_handlers_commit_refuses_its_data(database, sends, code, is_refusal):
+    with psycopg.connect(database) as admin:
+        admin.execute("CREATE TABLE orders (number TEXT)")
+    refuse(database, "orders", "INITIALLY DEFERRED", code)
+    with open_history(database) as history:
+        outgoing = [Outgoing("queue:///booked", "", b"1")] if sends else []
+        completion = Complete(trigger="t", id="1", token=history.claim("t", "1").token, outgoing=outgoing)
+        with pytest.raises(HistoryUnavailableError) as raised, history.transaction(completion) as transaction:
+            transaction.connection.execute("INSERT INTO orders VALUES ('1')")
+    assert isinstance(raised.value, HistoryDataError) == is_refusal
+
+
+@pytest.mark.parametrize("encoding", ["UTF8"])
+def test_trigger_on_the_historys_own_table_is_an_outage(database):
+    with open_history(database) as history:
+        completion = Complete(trigger="t", id="1", token=history.claim("t", "1").token)
+        refuse(database, "jmsclient_entries", "")
+        with pytest.raises(HistoryUnavailableError) as in_transaction, history.transaction(completion):
+            pass
+        with pytest.raises(HistoryUnavailableError) as in_claim:
+            history.claim("t", "2")
+    assert (in_transaction.type, in_claim.type) == (HistoryUnavailableError, HistoryUnavailableError)
 
 
 @pytest.mark.parametrize("encoding", ["SQL_ASCII"])

@@ -24,6 +24,7 @@ from jmsclient.history.sql.drivers import (
     SET_SAVEPOINT,
     USED_AFTER_RETURN_TEXT,
     Result,
+    history_errors,
     require,
 )
 from jmsclient.history.sql.postgresql.driver import IDLE, IN_FAILED_TRANSACTION, NOT_PREPARED_SQLSTATE, PostgresqlDriver, numbered
@@ -92,7 +93,10 @@ class PsycopgDriver(PostgresqlDriver):
         except psycopg.Error as error:
             # After an error of the COMMIT itself, no transaction is open.
             is_open = self.raw.pgconn.transaction_status == IN_FAILED_TRANSACTION
-            if not (is_open and (sqlstate(error) == _INVALID_TEXT_SQLSTATE or self._was_deallocated(error))):
+            if not is_open:
+                with history_errors(self, at_handlers_commit=True):
+                    raise
+            if not (sqlstate(error) == _INVALID_TEXT_SQLSTATE or self._was_deallocated(error)):
                 raise
             self._send([ROLL_BACK_TO_SAVEPOINT])
             return False
