@@ -23,7 +23,7 @@ table_option = click.option(
 )
 ignored_yes_option = click.option("--yes", is_flag=True, expose_value=False, help="No effect: this command does not ask.")
 """Lets a script pass `--yes` to every command that changes something."""
-_STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*")|NaN|-?Infinity')
+_STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*+")|NaN|-?Infinity')
 PIPED_TABLE_WIDTH = 10_000  # wide enough that no cell of a piped table is truncated, so grep can find it
 
 

@@ -2,12 +2,13 @@
 
 from typing import TYPE_CHECKING
 
+from jmsclient.decoders.dotnet import dotnet_string
 from jmsclient.decoders.jackson_json import jackson
 from jmsclient.decoders.type_decoder import by_type
 from jmsclient.errors import ConfigurationError
 from jmsclient.message.java_bean import JavaBean
 
-__all__ = ["JavaBean", "by_type", "jackson", "java_object"]
+__all__ = ["JavaBean", "by_type", "dotnet_string", "jackson", "java_object"]
 
 if TYPE_CHECKING:
     from jmsclient.decoders.java_stream import java_object

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -48,6 +49,8 @@ class ParkedMessage:
     """Whether the run for `decision` was abandoned, so that the message needs another. Set by `scan_parked` and `find_parked`."""
     cursor: str = field(default="", compare=False, repr=False)
     """The `after` argument with which `scan_parked` continues behind this message. It is safe in a URL."""
+    read_at: float = field(default_factory=time.time, compare=False, repr=False)
+    """The time at which the message was read from the store, in seconds since 1970. Its `age` counts until then."""
 
 
 @dataclass(frozen=True, slots=True)

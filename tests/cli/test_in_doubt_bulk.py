@@ -1,9 +1,13 @@
 """Tests `jmsclient in-doubt decide --all`: its filters, preview and progress (TR-34)."""
 
+import json
+import time
+
 import click
 import pytest
 
 from jmsclient.cli.main import main
+from jmsclient.cli.parked_selection import ParkedSelection
 from jmsclient.history import Claim, open_history
 
 ORDERS = "queue:///orders"
@@ -98,3 +102,20 @@ def test_one_id_is_looked_up_without_listing_the_others(history, monkeypatch, id
         monkeypatch.setattr(type(history), "scan_parked", None)
     assert main(["in-doubt", "decide", typed, "--new"]) == 0
     assert history.get(ORDERS, id_).decision == "new"
+
+
+def test_slow_command_decides_every_message(history, monkeypatch):
+    def slow_add(selection, message, add=ParkedSelection.add):
+        now = time.time()
+        monkeypatch.setattr(time, "time", lambda: now + 60)
+        add(selection, message)
+
+    monkeypatch.setattr(ParkedSelection, "add", slow_add)
+    assert main(["in-doubt", "decide", "--all", "--new", "--yes", "--trigger", "orders"]) == 0
+    assert undecided(history) == "c"
+
+
+def test_json_list_has_the_time_of_parking(history, capsys):
+    assert main(["in-doubt", "list", "--format", "json"]) == 0
+    rows = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert [row["parked_at"] for row in rows] == [pytest.approx(time.time(), abs=60)] * 3

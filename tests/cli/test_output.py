@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -57,3 +58,13 @@ def test_table_escapes_characters_that_the_output_encoding_lacks(tmp_path, encod
     )
     assert result.returncode == 0, result.stderr
     assert rb"\u0141ukasz" in result.stdout
+
+
+def test_json_output_of_a_long_quoted_text_takes_little_memory():
+    value = {"body": '<a b="NaN"/>' * 100_000, "rate": float("nan")}
+    tracemalloc.start()
+    try:
+        assert format_json(value).endswith('"rate": "NaN"}')
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(value["body"])
+    finally:
+        tracemalloc.stop()

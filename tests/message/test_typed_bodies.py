@@ -13,6 +13,7 @@ import pytest
 import typing_extensions
 
 from jmsclient import ConfigurationError, Delivery, Message, MessageFormatError, Worker, connect
+from jmsclient.message.text_codec import decode_text
 
 
 class Order(TypedDict):
@@ -115,3 +116,17 @@ def test_json_in_bytes_is_read_as_dict_or_list(value, encode, headers):
 def test_other_bytes_are_not_read_as_dict_or_list(body, kind):
     with pytest.raises(MessageFormatError):
         Message(body).get_body(kind)
+
+
+@pytest.mark.parametrize(
+    ("text", "charset"),
+    [
+        ("<Job>Zoë</Job>", "utf-16-be"),
+        ('{"a": "一"}', "utf-16-be"),
+        ("<Job/>", "utf-16-le"),
+        ("一二三", "utf-16-le"),
+        ("一", "utf-16-le"),
+    ],
+)
+def test_utf16_without_a_byte_order_mark_is_read_in_its_order(text, charset):
+    assert decode_text(text.encode(charset), "text/plain; charset=UTF-16", None) == text

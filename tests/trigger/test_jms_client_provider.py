@@ -87,7 +87,7 @@ def test_trigger_fetches_no_more_than_handlers_can_run(backend):
     assert max(held) <= 3
 
 
-@pytest.mark.parametrize("settings", [{"concurrency": 9}, {"prefetch": 9}, {"concurrency": 3, "batch": 3}])
+@pytest.mark.parametrize("settings", [{"concurrency": 9}, {"prefetch": 9}, {"prefetch": 9, "batch": 9}])
 def test_trigger_is_rejected_if_it_needs_more_unsettled_messages_than_the_provider_allows(backend, settings):
     worker = Worker(backend.url)
 
@@ -184,3 +184,17 @@ def test_trigger_receives_ahead_only_while_its_history_is_trusted(backend, tmp_p
         gate.release(12)
         wait_until(lambda: worker.triggers["other"].counters["completed"] == 16 and held() == 2)
         gate.release(14)
+
+
+@pytest.mark.parametrize(("concurrency", "size"), [(1, 8), (3, 2)])
+def test_batch_above_the_connections_limit_is_lowered(backend, events, concurrency, size):
+    worker, sizes = Worker(backend.url, history="memory:"), []
+
+    @worker.trigger(Q, batch=500, concurrency=concurrency)
+    def book(messages: list[Message]):
+        sizes.append(len(messages))
+
+    with worker:
+        wait_until(lambda: sum(sizes) == 20)
+    assert max(sizes) <= size
+    assert [f"batch=500 is lowered to {size}," in event.text for event in events if event.name == "batch_lowered"] == [True]

@@ -235,6 +235,19 @@ def test_subscription_outlasts_the_loss_of_its_first_connection(tmp_path, failur
         wait_until(lambda: handled == ["1"])
 
 
+def test_start_says_that_it_waits_for_its_subscription(failures, monkeypatch, events):
+    monkeypatch.setattr("jmsclient.transport.reconnect.standby.WAIT_NOTICE_DELAY", 0.01)
+    failures += [ConnectionLostError("still down")] * 10_000
+    worker = service([], worker=Worker("embedded:"), subscription="billing")
+    with ThreadPoolExecutor(1) as threads:
+        run = threads.submit(worker.run)
+        try:
+            wait_until(lambda: "subscription_waiting" in [event.name for event in events])
+        finally:
+            worker.stop()
+        run.result()
+
+
 @pytest.mark.parametrize("error", [ConnectionLostError, RequestTimeoutError])
 def test_start_raises_if_its_subscription_cannot_be_created(failures, monkeypatch, error):
     monkeypatch.setattr("jmsclient.trigger.lane.OPEN_TIMEOUT", 0.01)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import select
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +14,7 @@ import pytest
 from jmsclient.errors import ConfigurationError
 from jmsclient.web.server import HttpServer
 from tests.support.fork_server import run_python
+from tests.support.waiting import wait_until
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
 
@@ -84,6 +87,15 @@ def test_oldest_idle_connection_is_closed_at_the_limit(server: HttpServer, monke
     assert exchange(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
     for client in idle:
         client.close()
+
+
+@pytest.mark.rule("OP-1")
+def test_burst_of_connections_keeps_the_limit(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 600.0)
+    monkeypatch.setattr("jmsclient.web.server.MAX_CONNECTIONS", 3)
+    with ExitStack() as stack:
+        clients = [stack.enter_context(connect_to(server)) for _ in range(60)]
+        wait_until(lambda: len(select.select(clients, [], [], 0)[0]) == 57)  # a closed connection is readable
 
 
 @pytest.mark.parametrize(

@@ -95,12 +95,13 @@ def no_effect_after_doubt():
 @styles
 @pytest.mark.parametrize("in_doubt", ["park", "run", "acknowledge", "dead_letter", "redeliver"])
 @pytest.mark.parametrize("outcome", [TimeoutError("no answer"), TransientError("busy"), no_effect_after_doubt])
-def test_any_other_error_parks_the_message(payments, style, in_doubt, outcome):
+def test_any_other_error_parks_the_message(payments, events, style, in_doubt, outcome):
     payments.script = [outcome]
     payments.send()
     with payments.worker(payments.handler(style), in_doubt=in_doubt):
         assert payments.parked() == {"17": "step"}
     assert payments.note().startswith("ended with ")
+    assert [event.fields["reason"] for event in events if event.name == "in_doubt"] == ["step"]
     assert (payments.calls, payments.steps(), payments.messages("letters")) == (["17"], {"pay": "unfinished"}, [])
 
 
