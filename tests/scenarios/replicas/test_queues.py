@@ -2,7 +2,7 @@
 
 import secrets
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -12,7 +12,7 @@ from tests.jvm.deployment import Deployment
 from tests.support.amqp.rabbitmq import channel_to
 from tests.support.brokers.artemis import UNBROWSABLE, VISITOR
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ArtemisCore
+from tests.support.brokers.jms_providers import ArtemisCore, QpidJms
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [
@@ -27,12 +27,20 @@ PURGING = """<address-setting match="purging.#"><default-purge-on-no-consumers>t
  <default-address-routing-type>ANYCAST</default-address-routing-type></address-setting>"""
 
 
-class PurgingArtemis(ArtemisCore):
-    """An Artemis whose queues under `purging.` lose their messages when their last consumer closes."""
+class Purging:
+    """Makes an Artemis's queues under `purging.` lose their messages when their last consumer closes."""
 
     def prepare(self):
         super().prepare()
         self.edit_settings({"</address-settings>": f"{PURGING}</address-settings>"})
+
+
+class PurgingArtemis(Purging, ArtemisCore):
+    pass
+
+
+class PurgingQpidJms(Purging, QpidJms):
+    pass
 
 
 @pytest.fixture(scope="module")
@@ -123,7 +131,7 @@ def test_shared_subscription_is_handed_over_in_order(broker, request, replicas):
     subscription = new_name()
     if broker == "broker_j":  # it creates no destination on first use
         with connect(url) as connection:
-            connection.administration.create_topic(topic)
+            connection.administration.create_topic(topic.removeprefix("topic:///"))
     assert [replicas.start(url, topic, subscription=subscription).role for _ in range(2)] == ["active", "standby"]
     replicas.assert_stop_loses_nothing(url, topic)
     assert replicas.runs == list(range(20))
@@ -220,3 +228,21 @@ wait_until(lambda: send([len(runs)], JMSXGroupID=str(time.time())) or any(name =
 def test_java_client(purging_artemis, tmp_path, scene):
     with Deployment(purging_artemis.url, tmp_path) as deployment:
         deployment.script(JAVA_REPLICAS + JAVA_SCENES[scene])
+
+
+HAND_OVER_OF_A_PURGING_QUEUE = """
+failing.clear()
+(old, first), (_, second) = (start(name, "purging." + QUEUE, rate_limit="20/s") for name in ("first", "second"))
+assert (first.role, second.role) == ("active", "standby")
+time.sleep(5)  # longer than an idle consumer would last if the trigger did not keep it
+send(range(20), "purging." + QUEUE)
+old.stop()
+wait_until(lambda: len(runs) == 20, message=lambda: runs)
+assert [number for _, number in runs] == list(range(20)) and runs[-1][0] == "second", runs
+"""
+
+
+@pytest.mark.full
+def test_hand_over_does_not_purge_a_queue_that_qpid_jms_cannot_inspect(tmp_path_factory, tmp_path):
+    with contextmanager(started)(PurgingQpidJms, tmp_path_factory) as broker, Deployment(broker.url, tmp_path) as deployment:
+        deployment.script(JAVA_REPLICAS + HAND_OVER_OF_A_PURGING_QUEUE)
