@@ -108,6 +108,7 @@ EXCEPTIONS = {
     NO_SCHEDULER: ("weblogic",),  # that stand-in is built on Classic
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
+    "needs a queue whose replicas can elect an active one": (RabbitMQ.name,),  # that plugin neither counts nor browses
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
     # JMS can create an ObjectMessage only from a deserialised object, and jmsclient lets Java deserialise nothing.
     "a parked or saved ObjectMessage is sent as a BytesMessage": ("openmq", "wildfly", *STAND_INS),

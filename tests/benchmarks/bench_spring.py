@@ -52,6 +52,8 @@ SETTINGS = {
     "outbox": {"outbox": True},
     "AMQP outbox": {"outbox": True},
     "keyed": {"order_by": "body.customer"},
+    "AMQP elected": {"order_by": "body.customer"},
+    "AMQP unelected": {"order_by": "body.customer", "ordered": False},
     "batch": {"batch": 10},
     "64": {"concurrency": 64},
 }
@@ -264,6 +266,15 @@ RATIOS += tuple(
         *((case, target, "no read ahead", "plain") for case, target in READ_AHEAD_CASES.items()),
         ("", None, "Spring JMS with prefetch and DUPS_OK_ACKNOWLEDGE", "spring with prefetch and DUPS_OK"),
     )
+)
+RATIOS += (
+    Ratio(
+        name="Artemis 1 ms away: order_by as the active replica, to ordered=False",
+        ours=partial(rate, "elected", "AMQP elected", 1, "nothing"),
+        theirs=partial(rate, "unelected", "AMQP unelected", 1, "nothing"),
+        target=0.95,
+        pairs=3,
+    ),
 )
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from jmsclient.clock import Clock
-from jmsclient.errors import HistoryUnavailableError, JmsClientError
+from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.replica_leases import lease_id
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SourceStatus, Transport, TransportSession
@@ -19,6 +19,7 @@ from jmsclient.trigger.election.eligibility import broker_keeps_order, group_pro
 from jmsclient.trigger.election.gate import ConsumerGate
 from jmsclient.trigger.election.lease_calls import LeaseCalls
 from jmsclient.trigger.election.lease_client import LeaseClient
+from jmsclient.trigger.election.notices import log_blocked
 from jmsclient.trigger.election.replica import Replica
 from jmsclient.trigger.election.rules import may_start_active
 from jmsclient.trigger.election.source import BROKER_TIMEOUT, SourceInspector
@@ -26,6 +27,8 @@ from jmsclient.trigger.election.workload import Workload
 from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.state.lane_group import LaneGroup
 
+BLOCKED_INTERVAL = 2.0
+"""Seconds between the attempts to open a consumer that the broker refuses for the moment."""
 MIN_WAIT = 0.01
 """The fewest seconds between two periodic steps."""
 
@@ -70,6 +73,7 @@ class Election:
         self._source = SourceInspector(transport, spec, self._clock)
         self.gate = ConsumerGate(transport, session, spec, intake, self._wakeup.wake)
         self._is_closing = False
+        self._is_blocked = False  # whether the broker has refused the last step's request
         self._close_error: JmsClientError | None = None
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-election", daemon=True)
 
@@ -150,7 +154,7 @@ class Election:
         replica = self.replica
         assert replica is not None
         try:
-            while self._wait_for_step(replica.interval):
+            while self._wait_for_step(BLOCKED_INTERVAL if self._is_blocked else replica.interval):
                 self._step(replica)
         except Exception as error:  # noqa: BLE001  # the pipeline fails with this error
             self._intake.closed(error)
@@ -175,9 +179,16 @@ class Election:
                 self._broker_name = self._transport.peer.name
                 replica.restart(self._new_client())
             replica.step()
-        except JmsClientError as error:  # the next step tries again
-            if isinstance(error, PERMANENT_ERRORS) and not isinstance(error, HistoryUnavailableError):
-                raise
+        except (HistoryUnavailableError, ConnectionLostError):  # both are reported elsewhere, and the next step tries again
+            pass
+        except PERMANENT_ERRORS:
+            raise
+        except JmsClientError as error:
+            if not self._is_blocked and not self._has_ended:
+                log_blocked(self._declaration.name, error)
+            self._is_blocked = True
+        else:
+            self._is_blocked = False
         if (outage := replica.client.outage) is not None and self.gate.present is None:
             self._standstills[self] = outage  # a replica that consumes reports the outage when a message meets it
         else:

@@ -25,6 +25,14 @@ def log_role(trigger: str, role: Role, text: str, level: int) -> None:
         emit("trigger", "replica_shared", text, level=level, trigger=trigger)
 
 
+def log_blocked(trigger: str, error: Exception) -> None:
+    """Warn that the broker has not let a replica open or close its consumer."""
+    text = (
+        f"trigger {display_name(trigger)!r} cannot take its part in the election of its active replica, and keeps trying: {error}"
+    )
+    emit("trigger", "replica_blocked", text, level=logging.WARNING, trigger=trigger)
+
+
 def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: str | None, *, reads_ahead: bool) -> None:
     """Log how far the order of a trigger without an election holds. Warn if `obstacle` has prevented one."""
     order_by = declaration.order_key

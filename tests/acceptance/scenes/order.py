@@ -1,10 +1,11 @@
 """Concurrency, and the order in which handlers run."""
 
 import threading
+import time
 
 from jmsclient import Delivery, Retry, TransientError, TriggerOptions
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import TIMEOUT, NotApplicable, expect, numbers, wait_for_runs
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs
 
 EARLY_RESUMES = 25
 """More than the default delivery limit of any broker."""
@@ -41,6 +42,29 @@ def messages_with_one_key_keep_their_order(stage):
     with stage.worker(book, concurrency=3, order_by="customer", retry=Retry(1, first=0.1)):
         wait_for_runs(runs, len(orders))
     expect("runs by customer", sorted(runs, key=lambda order: order[0]), sorted(orders))
+
+
+@scene
+def replicas_keep_the_order_of_a_key(stage):
+    runs, released = [], threading.Event()
+
+    def book(order: str):
+        runs.append(order)
+        released.wait(TIMEOUT)
+
+    old, new = (stage.worker(book, concurrency=2, prefetch=2, order_by="customer") for _ in range(2))
+    with old:
+        if old.triggers[TRIGGER].role is None:
+            raise NotApplicable("a queue whose replicas can elect an active one")
+        stage.send(*numbers(12), properties={"customer": "Ada"})
+        wait_for_runs(runs, 1)
+        with new:
+            time.sleep(SEVERAL_POLLS)
+            expect("runs while the first message is running", runs, ["0"])
+            old.request_stop()
+            released.set()
+            wait_for_runs(runs, 12)
+    stage.expect_order("runs", runs, numbers(12))
 
 
 @scene

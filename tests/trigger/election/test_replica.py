@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import InDoubtError, Status, TransientError, Worker
-from jmsclient.errors import HistoryUnavailableError, InvalidDestinationError
+from jmsclient.errors import HistoryUnavailableError, InvalidDestinationError, ResourceAllocationError
 from jmsclient.history.ids import LEASE_TRIGGER
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.replica_leases import LEASE_TTL
@@ -168,6 +168,20 @@ def test_standby_fails_at_its_start_if_it_could_not_consume(deployment, monkeypa
     monkeypatch.setattr(ConsumerGate, "open_consumer", refuse)
     with pytest.raises(InvalidDestinationError):
         deployment.start("b")
+
+
+def test_successor_keeps_trying_a_consumer_that_the_broker_refuses_for_the_moment(deployment, caplog):
+    def refuse(*_, **__):
+        raise ResourceAllocationError("too many consumers")
+
+    _, second = (deployment.start(name) for name in "ab")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ConsumerGate, "open_consumer", refuse)
+        deployment.workers["a"].stop()
+        deployment.run_until(lambda: second.role == "active" and second.active_replica is None)
+    assert caplog.text.count("keeps trying: too many consumers") == 1
+    deployment.send([0])
+    deployment.run_until(lambda: deployment.runs == [("b", 0)])
 
 
 def test_trigger_hands_over_while_its_worker_waits_for_a_slower_trigger(deployment):
@@ -377,3 +391,16 @@ def test_fixture_reaches_the_election(jms):
     jms.send("orders", "second")
     jms.settled()
     assert runs == ["a", "b"]
+
+
+def test_crash_search_restarts_an_elected_trigger(jms):
+    runs = []
+    worker = Worker(history="sqlite:history.db")
+
+    @worker.trigger("orders", order_by="body.customer", concurrency=2, in_doubt="run")
+    def book(order: dict):
+        runs.append(order["id"])
+
+    messages = [("orders", {"id": number, "customer": "Ada"}) for number in range(2)]
+    scenarios = jms.crash_everywhere(worker, messages, prepare=runs.clear, check=lambda _: runs == sorted(runs) and 1 in runs)
+    assert scenarios > 4
