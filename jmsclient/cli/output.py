@@ -6,6 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain, islice
 
 import click
 
@@ -24,6 +25,8 @@ table_option = click.option(
 ignored_yes_option = click.option("--yes", is_flag=True, expose_value=False, help="No effect: this command does not ask.")
 """Lets a script pass `--yes` to every command that changes something."""
 _STRING_OR_NON_FINITE = re.compile(r'("(?:[^"\\]+|\\.)*+")|NaN|-?Infinity')
+MAX_WRAPPED_ROWS = 1000
+"""A longer table is printed plainly while it is read, because Rich takes over half a millisecond per row."""
 PIPED_TABLE_WIDTH = 10_000  # wide enough that no cell of a piped table is truncated, so grep can find it
 
 
@@ -58,6 +61,18 @@ def _json_default(value: object) -> object:
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     """Print a table on stdout, with control characters escaped."""
+    rows = iter(rows)
+    first = list(islice(rows, MAX_WRAPPED_ROWS + 1))
+    if len(first) <= MAX_WRAPPED_ROWS:
+        _print_wrapped(columns, first)
+        return
+    line = "  ".join(f"{{:{max(map(len, cells))}}}" for cells in zip(columns, *first, strict=True))
+    table = chain([columns], first, rows)
+    while lines := [line.format(*cells) for cells in islice(table, MAX_WRAPPED_ROWS)]:
+        echo(*lines)
+
+
+def _print_wrapped(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text

@@ -14,7 +14,7 @@ import click
 from jmsclient.cli.connection import NON_PERSISTENT_LOSS, checked_url, is_store_owner, open_connection, url_option
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.saved_messages import is_saved_record
-from jmsclient.cli.send_lines import BatchSender, send_lines
+from jmsclient.cli.send_lines import MAX_BODY_BYTES, BatchSender, send_lines
 from jmsclient.cli.send_saved import send_saved
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.jms.connection import core_of
@@ -186,7 +186,10 @@ def _check_saved_options(context: click.Context) -> None:
 
 def read_body(argument: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:
     """Read the BODY argument, and return the body, its kind and its inferred content type. Raises ConfigurationError."""
-    return _parse_body(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"), kind)
+    data = sys.stdin.buffer.read(MAX_BODY_BYTES + 1) if argument == "-" else argument.encode("utf-8", "surrogateescape")
+    if len(data) > MAX_BODY_BYTES:
+        raise ConfigurationError(f"the body on stdin is longer than {MAX_BODY_BYTES >> 20} MiB. Nothing was sent")
+    return _parse_body(data, kind)
 
 
 def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str | None]:

@@ -19,6 +19,8 @@ from jmsclient.system.text_files import lines_of
 M = TypeVar("M")
 BatchSender = Callable[[list[M]], Iterable[str]]
 """A function that sends messages and returns their ids."""
+MAX_BODY_BYTES = 256 << 20
+MAX_FILE_BYTES = 1024 << 20
 PROGRESS_INTERVAL = 1.0
 _VALUE_START = re.compile(r"[^\s,]")
 
@@ -57,11 +59,21 @@ def send_lines(
 def _copy(path: str, target: IO[str]) -> None:
     try:
         with sys.stdin.buffer if path == "-" else open(path, "rb") as file:
-            target.writelines(lines_of(file))
+            target.writelines(_within_limits(lines_of(file, MAX_BODY_BYTES + 1)))
     except OSError as error:
         raise ConfigurationError(f"cannot read the file {path!r}: {error.strerror}") from None
     except UnicodeError:
         raise ConfigurationError(f"{path!r} is neither UTF-8 nor UTF-16; save it as UTF-8") from None
+
+
+def _within_limits(lines: Iterable[str]) -> Iterator[str]:
+    total = 0
+    for number, line in enumerate(lines, 1):
+        if len(line) >= MAX_BODY_BYTES:
+            raise ConfigurationError(f"line {number} is longer than {MAX_BODY_BYTES >> 20} MiB. Nothing was sent")
+        if (total := total + len(line)) > MAX_FILE_BYTES:
+            raise ConfigurationError(f"the input is longer than {MAX_FILE_BYTES >> 20:,} MiB; send it in parts. Nothing was sent")
+        yield line
 
 
 def _indented_objects(file: IO[str]) -> list[str] | None:

@@ -20,13 +20,13 @@ from typing import Any, Final
 from uuid import UUID
 
 from jmsclient.errors import MessageFormatError
-from jmsclient.message.limits import MessageLimitError
+from jmsclient.message.limits import SIZE_ADVICE, MessageLimitError
 from jmsclient.message.text_codec import BOM
 
 JSON: Final = "application/json"
 """The content type that marks a text body as JSON."""
-MAX_JSON_VALUES: Final = 5_000_000
-MAX_JSON_CONTAINERS: Final = 1_000_000
+MAX_JSON_VALUES: Final = 10_000_000
+MAX_JSON_CONTAINERS: Final = 3_000_000
 """The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
 _MASK: Final = "*" * 10
 _CHUNK_SIZE: Final = 1 << 16
@@ -102,7 +102,7 @@ def check_json_size(body: str | bytes) -> None:
     text = body if isinstance(body, str) else body.decode(json.detect_encoding(body), "ignore")
     # Count in the whole text first, which is fast but also counts brackets and commas inside strings.
     if _exceeded_limit([text]) and (excess := _exceeded_limit(_outside_strings(text))):
-        raise MessageLimitError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
+        raise MessageLimitError(f"the JSON body has more than {excess}; {SIZE_ADVICE}")
 
 
 def _exceeded_limit(parts: Iterable[str]) -> str | None:

@@ -2,6 +2,8 @@
 
 from jmsclient.errors import MessageFormatError
 
+SIZE_ADVICE = "send it in smaller parts, or take it as bytes and any key from a property"
+
 
 class MessageLimitError(MessageFormatError):
     """A body or a key exceeds a limit on its size or depth."""

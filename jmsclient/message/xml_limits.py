@@ -8,10 +8,12 @@ from typing import Final
 from xml.parsers import expat
 
 from jmsclient.errors import MessageFormatError
-from jmsclient.message.limits import MessageLimitError
+from jmsclient.message.limits import SIZE_ADVICE, MessageLimitError
 
 MAX_DEPTH: Final = 100
-MAX_NODES: Final = 1_000_000
+MAX_NODES: Final = 3_000_000
+MAX_ATTRIBUTES: Final = 100_000
+"""The attributes of one element, which expat reads all at once."""
 MAX_DECLARATIONS: Final = 200
 MAX_EXPANSION: Final = 1_000_000
 """The number of characters that entities and default attributes may add to a document."""
@@ -21,6 +23,8 @@ MAX_NAME_CHARACTERS: Final = 20_000_000
 """The total length of the different names in a document with namespaces."""
 
 _LONG_NAMES = f"the XML's different names, with their namespaces, have more than {MAX_NAME_CHARACTERS:,} characters"
+_MANY_NODES = f"the XML has more than {MAX_NODES:,} elements and attributes; {SIZE_ADVICE}"
+_MANY_ATTRIBUTES = re.compile(rf"""<[^\s<>]++(?:\s++[^\s<>=]++\s*+=\s*+(?:"[^"<]*+"|'[^'<]*+')){{{MAX_ATTRIBUTES + 1}}}+""")
 _PREDEFINED_ENTITIES = ("amp", "lt", "gt", "quot", "apos")
 _REFERENCE = re.compile(r"&([^ \t\r\n&;#<]+);")
 _LITERAL_TEXT = re.compile(r"<!--.*?(?:-->|\Z)|<!\[CDATA\[.*?(?:]]>|\Z)|<\?.*?(?:\?>|\Z)", re.DOTALL)
@@ -38,6 +42,7 @@ class XmlCheck:
 
     def run(self) -> None:
         """Raise MessageFormatError if the document exceeds a limit or needs another file, and ExpatError if it is malformed."""
+        self._check_tags()
         parser = expat.ParserCreate()
         parser.StartDoctypeDeclHandler = lambda *_: self._references.update(match[1] for match in _REFERENCE.finditer(self._text))
         parser.EntityDeclHandler = self._declare_entity
@@ -49,6 +54,17 @@ class XmlCheck:
             self._size_of_references(_LITERAL_TEXT.sub("", self._text))
         if self._nodes * self._longest_namespace > MAX_NAME_CHARACTERS:
             self._measure_names()
+
+    def _check_tags(self) -> None:
+        """Refuse a document that is far too large from its text alone, which is much quicker than parsing it."""
+        text = self._text
+        if len(text) < MAX_ATTRIBUTES or (text.count("<") <= MAX_NODES and text.count("=") <= MAX_ATTRIBUTES):
+            return
+        markup = _LITERAL_TEXT.sub("", text)
+        if markup.count("<") - markup.count("</") - markup.count("<!") > MAX_NODES:
+            raise MessageLimitError(_MANY_NODES)
+        if _MANY_ATTRIBUTES.search(markup):
+            raise MessageLimitError(f"an element of the XML has more than {MAX_ATTRIBUTES:,} attributes")
 
     def _measure_names(self) -> None:
         """Parse the document again with namespaces, which is necessary only if it is large enough to exceed the limit."""
@@ -99,7 +115,7 @@ class XmlCheck:
         if self._depth > MAX_DEPTH:
             raise MessageLimitError(f"the XML is nested more than {MAX_DEPTH} levels deep")
         if self._nodes > MAX_NODES:
-            raise MessageLimitError(f"the XML has more than {MAX_NODES:,} elements and attributes; take it as text or bytes")
+            raise MessageLimitError(_MANY_NODES)
         if name in self._default_sizes:
             self._expand(self._default_sizes[name])
         if attributes:

@@ -73,7 +73,7 @@ def test_unclear_selection_decides_nothing(history, capsys, arguments, expected)
 
 
 def test_long_lists_and_decisions_work_page_by_page(history, monkeypatch, capsys):
-    monkeypatch.setattr("jmsclient.cli.in_doubt.TABLE_ROWS", 2)
+    monkeypatch.setattr("jmsclient.cli.output.MAX_WRAPPED_ROWS", 2)
     monkeypatch.setattr("jmsclient.cli.parked_selection.PAGE_SIZE", 2)
     monkeypatch.setattr("jmsclient.cli.parked_selection.MAX_MEMORY_BYTES", 1)
     history.park(ORDERS, "d\n{}", source="uuid", token="t", envelope=b"", reason="timeout")

@@ -1,6 +1,7 @@
 """`jmsclient send --lines` sends a whole file in order, or nothing."""
 
 import json
+import sys
 
 import pytest
 from click.testing import CliRunner
@@ -61,3 +62,19 @@ def test_lines_option_sends_all_lines_or_none(tmp_path, monkeypatch, piped, data
 def test_body_that_looks_like_json_but_is_invalid_gets_a_warning(tmp_path, capsys, body, warns):
     assert not send.main(["q", body, "--url", f"embedded:?store={tmp_path}/store"], standalone_mode=False)
     assert ("not valid JSON" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    ("data", "options", "text"),
+    [
+        (b"x" * 101, [], "stdin is longer"),
+        (b"x" * 101, ["--lines"], "line 1 is longer"),
+        (b"1\n" * 501, ["--lines"], "input is longer"),
+    ],
+)
+def test_input_past_a_limit_is_refused(monkeypatch, data, options, text):
+    monkeypatch.setattr(sys.modules["jmsclient.cli.send"], "MAX_BODY_BYTES", 100)
+    monkeypatch.setattr("jmsclient.cli.send_lines.MAX_BODY_BYTES", 100)
+    monkeypatch.setattr("jmsclient.cli.send_lines.MAX_FILE_BYTES", 1000)
+    result = CliRunner().invoke(send, ["orders", "-", "--url", "amqp://127.0.0.1:1", *options], input=data)
+    assert text in str(result.exception)

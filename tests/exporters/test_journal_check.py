@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -254,3 +255,17 @@ def test_check_command_prints_findings_and_sets_exit_code(tmp_path: Path, capsys
     assert main(["history", "check", "--format", "json", str(bad)]) == 1
     assert json.loads(capsys.readouterr().out)["findings"][0]["kind"] == UNRECORDED
     assert main(["history", "check", str(tmp_path / "none.jsonl")]) == 2
+
+
+def test_check_needs_less_memory_than_the_journals_size():
+    events = journal_lines("buffered", "claimed", "new", "completed", "acknowledged")
+    usual = {"area": "trigger", "message_id": f"ID:{'0' * 36}", "delivery_count": 1, "attempt": 1}
+    texts = [json.dumps(line | usual | {"id": f"order-{number}"}) for number in range(2000) for line in events]
+    check = JournalCheck()
+    tracemalloc.start()
+    try:
+        check.read(texts)
+        assert check.report().ids == 2000
+        assert tracemalloc.get_traced_memory()[1] < sum(map(len, texts))
+    finally:
+        tracemalloc.stop()

@@ -11,6 +11,7 @@ import pytest
 from jmsclient import AcknowledgeMode, Message, MessageFormatError, TriggerOptions, Worker, connect
 from jmsclient.message import json_text
 from jmsclient.message.text_codec import decode_text
+from jmsclient.message.xml_limits import MAX_ATTRIBUTES, MAX_NODES, XmlCheck
 from jmsclient.trigger.declaration.keys import key_function
 
 EMPTY_OBJECTS = b"[" + b"{}," * json_text.MAX_JSON_CONTAINERS + b"{}]"
@@ -24,8 +25,8 @@ def book(message: Message) -> None: ...
     [
         (b'{"id":' + b"[" * 28 + b"1" + b"]" * 28 + b"}", None, "nested more than 10 levels"),
         (json.dumps({"id": [[[["\\" * 200_000]]]]}).encode(), None, "more than 1,000,000 characters"),
-        (gzip.compress(EMPTY_OBJECTS), "gzip", "more than 1,000,000 objects and arrays"),
-        (gzip.compress(b"[" + b"1," * 5_000_000 + b"1]", 1), "gzip", "more than 5,000,000 values"),
+        (gzip.compress(EMPTY_OBJECTS), "gzip", "more than 3,000,000 objects and arrays; send it in smaller parts"),
+        (gzip.compress(b"[" + b"1," * 10_000_000 + b"1]", 1), "gzip", "more than 10,000,000 values"),
         (gzip.compress(gzip.compress(b"") * 300_000, 1), "gzip, gzip", "compress it only once"),
     ],
     ids=["depth", "length", "objects", "values", "members"],
@@ -80,3 +81,23 @@ def test_key_functions_are_skipped_for_message_over_delivery_limit(jms, setting)
     jms.run(worker)
     assert [letter.properties["JMS_jmsclient_reason"] for letter in jms.dead_letters] == ["delivery_limit"]
     assert called == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["xml", "json"])
+def test_key_is_found_in_a_real_batch_file(form):
+    payment = "<Tx>" + '<Amount Ccy="EUR">10.00</Amount>' * 12 + "</Tx>"
+    row = '{"id": 1, "payee": {"name": "A"}, "tags": []},'
+    if form == "xml":
+        key, body = "xpath:Id", f"<File><Id>F-1</Id>{payment * 50_000}</File>"
+    else:
+        key, body = "body.id", f'{{"id": "F-1", "rows": [{row * 350_000}{{}}]}}'
+    assert key_function("id_from", key)(Message(body)) == "F-1"
+
+
+@pytest.mark.parametrize("excess", ["elements", "attributes"])
+def test_xml_that_is_far_too_large_is_refused_without_parsing(monkeypatch, excess):
+    monkeypatch.delattr("xml.parsers.expat.ParserCreate")
+    attributes = "".join(f' a{number}=">"' for number in range(MAX_ATTRIBUTES + 1))
+    with pytest.raises(MessageFormatError, match=f"more than [0-9,]+ {excess}"):
+        XmlCheck(f"<a>{'<b/>' * MAX_NODES}</a>" if excess == "elements" else f"<a{attributes}/>").run()
