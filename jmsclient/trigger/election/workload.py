@@ -66,9 +66,13 @@ class Workload:
 
     def before_calls(self, calls: Sequence[WorkItem | ResolverCall]) -> None:
         """Note whether these messages have groups. Runs on the pipeline's thread."""
-        if (name := self.group_property) is not None:
+        name, grouping, last = self.group_property, self.grouping, calls[-1]
+        if name is None or not isinstance(last, WorkItem):
+            return
+        # Usually the sender has not changed, which the last message shows at the cost of one lookup per dispatch.
+        if grouping.streak or _has_property(last.arrival, name) != grouping.has_groups:
             are_grouped = [_has_property(call.arrival, name) for call in calls if isinstance(call, WorkItem)]
-            self.grouping = after_messages(self.grouping, are_grouped)
+            self.grouping = after_messages(grouping, are_grouped)
 
     def poll_decided(self) -> None:
         """Have the lane take or drop the decided messages, because only a consuming replica runs them."""
