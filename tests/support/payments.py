@@ -8,6 +8,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Replace
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.message.dead_letter import FAILED_AT
 from tests.support.waiting import wait_until
 
 
@@ -110,9 +111,10 @@ class Payments:
     def decide(self, key="17", **decision):
         self.history.decide_step("pay", key, by="on call", **decision)
 
-    def requeue(self, body=None):
-        """Move the dead letter back to `claims`, as a broker's tool would. `body` replaces its own."""
+    def requeue(self, body=None, age=0):
+        """Move the dead letter back to `claims`, as a broker's tool would. `body` replaces its own, and `age` makes it older."""
         self.wait_for("errors")
         with connect(self.broker.url) as connection, connection.create_session() as session:
             letter = session.create_consumer("errors").receive(5)
-        self.broker.send("queue:///claims", Message(body or letter.body, properties=dict(letter.properties)))
+        properties = dict(letter.properties) | {FAILED_AT: letter.properties[FAILED_AT] - age}
+        self.broker.send("queue:///claims", Message(body or letter.body, properties=properties))

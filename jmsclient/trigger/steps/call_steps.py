@@ -70,6 +70,8 @@ class CallSteps:
         """The names that the call may not use again."""
         self._unstarted: set[str] = set()
         self._running: set[str] = set()
+        self._no_effects: list[tuple[BaseException, str]] = []
+        """The step that has raised each `NoEffectError`. One that passes through another step says nothing about that step."""
         self._doubt: str | None = None
         """The text about the first unfinished step."""
         self._is_closed = False
@@ -88,6 +90,7 @@ class CallSteps:
     def close(self) -> UnfinishedStepError | None:
         """Refuse further steps. Return the error that parks the message, whatever the handler has caught."""
         self._is_closed = True
+        self._no_effects.clear()  # their tracebacks refer to this object
         for name in list(self._running):
             self._unfinished(name, "was still running when the handler ended")
         return None if self._doubt is None else UnfinishedStepError(self._doubt)
@@ -154,7 +157,7 @@ class CallSteps:
 
     def _fail(self, name: str, error: BaseException) -> _Effects:
         """Record the error of a step's function, and raise it or the doubt that it leaves."""
-        if isinstance(error, NoEffectError) and doubt_in(error) is None:
+        if isinstance(error, NoEffectError) and doubt_in(error) is None and self._is_own(name, error):
             self._running.discard(name)
             yield self._undo(name)
             del self._taken[name]
@@ -162,6 +165,11 @@ class CallSteps:
             raise error
         text = f"ended with {type(error).__name__}: {describe_error(error, MAX_NOTE_LENGTH)}".removesuffix(": ")
         yield from self._leave_unfinished(name, text, error)
+
+    def _is_own(self, name: str, error: NoEffectError) -> bool:
+        """Return whether the error is not that of an inner step, which a thread pool can hide from `current_step`."""
+        self._no_effects.append((error, name))
+        return all(step == name for raised, step in list(self._no_effects) if raised is error)
 
     def _leave_unfinished(self, name: str, text: str, error: BaseException | None) -> _Effects:
         doubt = self._unfinished(name, text)

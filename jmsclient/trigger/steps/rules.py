@@ -15,7 +15,7 @@ from jmsclient.history.steps import MAX_STEPS, Ledger, StoredStep
 
 OTHER_BODY = "was recorded for a message with this key and another body"
 EXPIRED_KEY = "was recorded for an earlier message with this key, which has expired since"
-LOST = "has no record, but the history may have lost it"
+LOST = "has no record, but an earlier run's record may be lost, or have another key"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -26,7 +26,7 @@ class Run:
     body: str | None = None
     """A hash of the body as `body_check` compares it, or None if bodies are not compared."""
     max_age: float | None = None
-    """For a message that seems new, the age beyond which a ledger belongs to an earlier message with its key."""
+    """The age beyond which a ledger belongs to an earlier message with its key."""
 
     def has_started(self, step: StoredStep | None) -> TypeGuard[StoredStep]:
         return step is not None and step.state == "started" and step.run == self.token
@@ -73,7 +73,8 @@ def _doubt_about_start(ledger: Ledger, step: StoredStep | None, asked: Collectio
         return LOST
     for other, recorded in ledger.steps.items():
         if other not in asked and recorded.state != "not_done":
-            return f"was not started, because an earlier run had the step {other!r}, which may have done the same work"
+            advice = "If that step has done this one's work, decide this one as done, so that it is skipped"
+            return f"was not called, because an earlier run had the step {other!r}. {advice}"
     return None
 
 

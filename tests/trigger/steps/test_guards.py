@@ -1,11 +1,12 @@
 """The cases in which a step that is only recorded by its name would be called twice, or wrongly skipped."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import fakeredis
 import pytest
 
-from jmsclient import Delivery, IllegalStateError, InDoubtError, NoEffectError, TransientError, TriggerOptions
+from jmsclient import Delivery, IllegalStateError, InDoubtError, NoEffectError, TransientError, TriggerOptions, connect
 from jmsclient.history import RedisHistory
 from jmsclient.history.step_decisions import decide_step
 from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY
@@ -22,7 +23,7 @@ def test_steps_of_a_dead_letter_outlive_history_ttl(payments):
     with payments.worker(payments.handler("plain", ValueError())):
         payments.wait_for("errors")
         payments.history.clock.skipped = 399 * DAY
-        payments.requeue()
+        payments.requeue(age=399 * DAY)
         assert payments.letters() == ["paid 17"]
     assert payments.calls == ["17"]
 
@@ -103,6 +104,67 @@ def test_steps_cannot_be_nested(payments):
     assert payments.calls == ["17"]
 
 
+def test_error_of_a_step_that_a_thread_pool_has_nested_clears_only_that_step(payments):
+    def pay_and_book(delivery, claim):
+        payments.transfer(claim)
+        with ThreadPoolExecutor(1) as threads:
+            threads.submit(delivery.once, "book", payments.transfer, "booking").result()
+
+    def pay(claim: str, delivery: Delivery):
+        delivery.once("pay", pay_and_book, delivery, claim)
+
+    payments.script = ["paid", NoEffectError()]
+    payments.send()
+    with payments.worker(pay):
+        assert payments.parked() == {"17": "step"}
+    assert payments.steps() == {"pay": "unfinished", "book": "not_done"}
+
+
+def test_dead_letter_that_is_forwarded_under_a_new_id_needs_a_decision(payments):
+    with payments.worker(payments.handler("plain", ValueError())), connect(payments.broker.url) as connection:
+        connection.send("claims", "17")
+        payments.wait_for("errors")
+        connection.send("claims", connection.create_session().create_consumer("errors").receive(TIMEOUT))
+        [(parked_id, reason)] = payments.parked().items()
+        assert (reason, payments.note(parked_id), payments.calls) == ("step", LOST, ["17"])
+
+
+@pytest.mark.parametrize("settings", [{}, {"id_from": "body"}], ids=["uuid", "key"])
+def test_old_dead_letter_that_failed_before_its_step_just_runs(payments, settings):
+    failures = [ValueError()]
+
+    def pay(claim: str, delivery: Delivery):
+        if failures:
+            raise failures.pop()
+        delivery.send("letters", delivery.once("pay", payments.transfer, claim))
+
+    payments.send()
+    with payments.worker(pay, **settings):
+        wait_until(lambda: payments.history.statistics().get("completed"))
+        payments.history.clock.skipped = 2 * DAY
+        payments.requeue()
+        assert payments.letters() == ["paid 17"]
+
+
+def test_expired_key_is_parked_even_if_its_first_run_fails_before_the_step(payments):
+    runs = []
+
+    def pay(claim: str, delivery: Delivery):
+        runs.append(claim)
+        if len(runs) != 2:
+            delivery.once("pay", payments.transfer, claim)
+        raise ValueError
+
+    payments.send()
+    with payments.worker(pay), connect(payments.broker.url) as connection:
+        connection.create_session().create_consumer("errors").receive(TIMEOUT)
+        wait_until(lambda: payments.history.statistics().get("completed"))
+        payments.history.clock.skipped = 30 * DAY
+        payments.send()
+        payments.requeue()
+        assert (payments.parked(), payments.note()) == ({"17": "step"}, EXPIRED_KEY)
+
+
 def with_second_provider(payments, caught):
     def pay(claim: str, delivery: Delivery):
         try:
@@ -179,6 +241,27 @@ def test_rerun_after_a_data_loss_needs_a_decision(on_redis, rerun):
         assert on_redis.calls == ["17"]
         on_redis.decide(done=False)
         wait_until(lambda: len(runs) == 2 or len(on_redis.calls) == 2)
+
+
+@needs_lua
+def test_entry_that_a_rerun_has_created_after_a_data_loss_proves_nothing(on_redis):
+    runs = []
+
+    def pay(claim: str, delivery: Delivery):
+        runs.append(claim)
+        if len(runs) != 2:
+            delivery.once("pay", on_redis.transfer, claim)
+        raise ValueError
+
+    on_redis.send()
+    with on_redis.worker(pay):
+        wait_until(lambda: on_redis.history.statistics().get("completed"))
+        on_redis.lose_data()
+        on_redis.history._marks._marks.clear()  # to a new process, the history looks new
+        on_redis.requeue()
+        wait_until(lambda: on_redis.history.statistics().get("completed"))
+        on_redis.requeue()
+        assert (on_redis.parked(), on_redis.calls) == ({"17": "step"}, ["17"])
 
 
 @needs_lua

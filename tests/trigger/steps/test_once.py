@@ -15,6 +15,7 @@ from jmsclient import (
     InDoubtError,
     Middleware,
     NoEffectError,
+    Status,
     TransientError,
     TransientNoEffectError,
 )
@@ -167,12 +168,13 @@ def test_result_that_cannot_be_stored_needs_a_decision_that_it_happened(payments
     assert payments.calls == ["17"]
 
 
+@pytest.mark.parametrize("resolver", [None, lambda request: Status.DUPLICATE, lambda request: Status.IN_DOUBT])
 @pytest.mark.parametrize("in_doubt", ["park", "run", "acknowledge", "dead_letter"])
-def test_kill_inside_a_step_parks_the_message(payments, in_doubt):
+def test_kill_inside_a_step_parks_the_message(payments, in_doubt, resolver):
     payments.history.claim("pay", "17", source="uuid", lease=0.0)
     payments.history.exchange([Ledger(steps={"pay": StoredStep("started", 1.0, run="killed")}).replacement("pay", "17")])
     payments.send()
-    with payments.worker(payments.handler(), in_doubt=in_doubt):
+    with payments.worker(payments.handler(), in_doubt=in_doubt, resolver=resolver):
         assert payments.parked() == {"17": "step"}
     assert payments.calls == []
 
