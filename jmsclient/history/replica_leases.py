@@ -110,6 +110,6 @@ def _decode(entry: Entry | None) -> StoredLease | None:
     try:
         values = json.loads(entry.value or b"")
         lease = Lease(**{name: values[name] for name in _FIELDS if name in values})
-    except (ValueError, TypeError):
+    except (ValueError, TypeError, RecursionError):
         lease = Lease()
     return StoredLease(lease, entry.token, entry.updated)
