@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from functools import partial
 from typing import Any
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.failures import DatabaseDisconnectedError, connect_error
+from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError, connect_error
 from jmsclient.history.sql.databases import DIALECTS, DRIVERS
 from jmsclient.history.sql.dialect import dialect_named
 from jmsclient.history.sql.drivers import Driver, driver_class, driver_of
@@ -15,6 +16,7 @@ from jmsclient.history.sql.sources import SqlSource
 from jmsclient.history.sql.watchdog import Watchdog
 
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
+_IS_BESIDE_POOL = "jmsclient_is_beside_pool"
 
 
 class EngineSource(SqlSource):
@@ -29,11 +31,32 @@ class EngineSource(SqlSource):
         self._engine = engine
         self._has_server = engine.dialect.name not in DIALECTS or dialect_named(engine.dialect.name).has_server
         self._attempts: set[object] = set()
+        self._connection_class: type | None = None
+        """The class of the engine's connections. It is set once handlers have filled the pool while the history waited."""
 
     def _take(self, *, for_handler: bool, has_waited: bool) -> Driver:
-        driver = self._check_out_in_time() if self._has_server else self._open()
+        check_out = self._check_out_in_time if for_handler else self._check_out_for_history
+        driver = check_out() if self._has_server else self._open()
         driver.may_commit = not for_handler or driver.package == "psycopg"
         return driver
+
+    def _check_out_for_history(self) -> Driver:
+        """Connect beside the pool if handlers can fill it, because a handler may wait for the history, as in a step."""
+        if self._connection_class is None or self._engine.pool.checkedin():
+            try:
+                return self._check_out_in_time()
+            except (DatabaseDisconnectedError, ConnectionsExhaustedError):
+                pool, held = self._engine.pool, list(self._handler_connections)
+                if not (held and hasattr(pool, "checkedout") and len(held) >= pool.checkedout() >= pool.size()):
+                    raise
+                self._connection_class = type(held[0].connection)
+        return self._open_in_time(partial(self._open, beside_pool=True))
+
+    def _connect_beside_pool(self) -> Any:
+        assert self._connection_class is not None
+        connection = self._connection_class(self._engine, self._engine.pool.recreate().connect())
+        connection.info[_IS_BESIDE_POOL] = True
+        return connection
 
     def _check_out_in_time(self) -> Driver:
         """Open a connection with a timeout, and replace the engine's pool if the attempt hangs.
@@ -53,9 +76,9 @@ class EngineSource(SqlSource):
         finally:
             self._attempts.discard(attempt)
 
-    def _open(self) -> Driver:
+    def _open(self, *, beside_pool: bool = False) -> Driver:
         try:
-            connection = self._engine.connect()
+            connection = self._connect_beside_pool() if beside_pool else self._engine.connect()
         except Exception as error:  # noqa: BLE001  # the application's creator or event listeners may raise any error
             raise connect_error(error)  # noqa: B904  # `connect_error` sets the cause
         with contextlib.ExitStack() as on_failure:
@@ -93,3 +116,5 @@ class EngineSource(SqlSource):
                 driver.restore_settings()
                 if connection.info.pop(_WAS_AUTOCOMMIT, False):
                     driver.set_autocommit(True)
+                if connection.info.pop(_IS_BESIDE_POOL, False):
+                    connection.detach()  # so that closing it ends its session

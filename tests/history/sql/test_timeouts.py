@@ -143,6 +143,21 @@ def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
         wait_until(route.responds)
 
 
+@pytest.mark.parametrize("pool_timeout", [0.01, 30])
+def test_history_responds_while_handlers_fill_an_engines_pool(postgresql, pool_timeout):
+    with ExitStack() as stack:
+        name = uuid4().hex
+        route = Route(
+            "engine", f"{postgresql.url}?application_name={name}", stack, pool_size=1, max_overflow=0, pool_timeout=pool_timeout
+        )
+        admin = stack.enter_context(psycopg.connect(postgresql.url, autocommit=True))
+        with route.handling():
+            assert all(route.history.claim("orders", key).token for key in "234")
+        assert route.is_completed()
+        sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = %s"
+        wait_until(lambda: admin.execute(sessions, [name]).fetchone() == (1,))
+
+
 def test_commits_do_not_pile_up_behind_a_missing_standby():
     server = PostgresqlServer(postgresql_programs() or unavailable("PostgreSQL is not installed"))
     with ExitStack() as stack:
