@@ -10,6 +10,7 @@ from jmsclient.destination import Persistence, Topic
 from jmsclient.trigger.declaration.binding import is_async
 
 ALWAYS = "the broker's own limits, failures and redelivery delays"
+STEPS = "delivery.once, whose unfinished step always parks"
 EMBEDDED = "the embedded broker, which ends with its process and then loses non-persistent messages, or all without store="
 _FACTORY_OPTION = re.compile(r"[?&](set\.[\w.]+)=")
 

@@ -33,9 +33,8 @@ class FailureLimit:
             return
         self.is_waiting = False
         if self._is_due(now):
-            self._suspension.suspend_all_lanes(
-                f"the failures in a row have reached suspend_after={self._limit}; fix the cause, then resume the trigger"
-            )
+            advice = "" if self._context.declaration.monitor else "; fix the cause, then resume the trigger"
+            self._suspension.suspend_all_lanes(f"the failures in a row have reached suspend_after={self._limit}{advice}")
         elif self._is_reached():
             self.is_waiting = now < self._streak.reached_at + MAX_WAIT
 

@@ -15,7 +15,11 @@ from jmsclient.history.steps import MAX_STEPS, Ledger, StoredStep
 
 OTHER_BODY = "was recorded for a message with this key and another body"
 EXPIRED_KEY = "was recorded for an earlier message with this key, which has expired since"
-LOST = "has no record, but an earlier run's record may be lost, or have another key"
+REPEAT_WARNING = ". It took effect for that message, so deciding it as not done repeats the effect"
+LOST = (
+    "was not called in this run and has no record, but an earlier run's record may be lost, or have another key. "
+    "If the history has restarted and lost nothing, run `jmsclient history trust` before you decide other messages"
+)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -54,8 +58,12 @@ def _for_this_message(ledger: Ledger, run: Run) -> Ledger:
         note = OTHER_BODY
     else:
         return ledger if ledger.steps else replace(ledger, body=run.body)
-    steps = {name: _doubted(step, note) for name, step in ledger.steps.items() if step.state != "not_done"}
+    steps = {name: _of_other_message(step, note) for name, step in ledger.steps.items() if step.state != "not_done"}
     return replace(ledger, steps=steps, body=run.body)
+
+
+def _of_other_message(step: StoredStep, note: str) -> StoredStep:
+    return _doubted(step, note + REPEAT_WARNING if step.state in ("done", "unstored") else note)
 
 
 def _has_other_body(ledger: Ledger, run: Run) -> bool:
@@ -95,7 +103,7 @@ def finish(ledger: Ledger, run: Run, name: str, returned: StoredStep) -> Ledger 
     step = ledger.steps.get(name)
     if step is not None and (step.state == "done" or was_repeated(step, run)):  # a rerun may have used the recorded result
         return None
-    return ledger.with_step(name, _doubted(returned, OTHER_BODY) if _has_other_body(ledger, run) else returned)
+    return ledger.with_step(name, _of_other_message(returned, OTHER_BODY) if _has_other_body(ledger, run) else returned)
 
 
 def was_repeated(step: StoredStep, run: Run) -> bool:

@@ -9,7 +9,7 @@ import pytest
 from jmsclient import Delivery, IllegalStateError, InDoubtError, NoEffectError, TransientError, TriggerOptions, connect
 from jmsclient.history import RedisHistory
 from jmsclient.history.step_decisions import decide_step
-from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY
+from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY, REPEAT_WARNING
 from tests.support.environment import needs_lua
 from tests.support.payments import Payments
 from tests.support.waiting import TIMEOUT, wait_until
@@ -55,7 +55,7 @@ def test_expired_key_with_remaining_steps_is_parked(payments):
         wait_until(lambda: payments.history.statistics().get("completed"))
         payments.history.clock.skipped = 2 * DAY
         payments.send()
-        assert (payments.parked(), payments.note()) == ({"17": "step"}, EXPIRED_KEY)
+        assert (payments.parked(), payments.note()) == ({"17": "step"}, EXPIRED_KEY + REPEAT_WARNING)
         payments.decide(done=False)
         assert payments.letters() == ["paid 17"]
     assert payments.calls == ["17", "17"]
@@ -72,7 +72,7 @@ def test_correction_needs_a_decision_about_the_first_bodys_step(payments, key, d
         assert reason == "id_reused"
         payments.history.decide("pay", parked_id, "new", "on call")
         wait_until(lambda: payments.parked() == {parked_id: "step"})
-        assert (payments.calls, payments.note(parked_id)) == (["100"], OTHER_BODY)
+        assert (payments.calls, payments.note(parked_id)) == (["100"], OTHER_BODY + REPEAT_WARNING)
         payments.decide(parked_id, done=done)
         assert payments.letters() == [letter]
     assert payments.calls == calls
@@ -162,7 +162,7 @@ def test_expired_key_is_parked_even_if_its_first_run_fails_before_the_step(payme
         payments.history.clock.skipped = 30 * DAY
         payments.send()
         payments.requeue()
-        assert (payments.parked(), payments.note()) == ({"17": "step"}, EXPIRED_KEY)
+        assert (payments.parked(), payments.note()) == ({"17": "step"}, EXPIRED_KEY + REPEAT_WARNING)
 
 
 def with_second_provider(payments, caught):

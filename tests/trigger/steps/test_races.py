@@ -95,7 +95,7 @@ def test_late_refusal_does_not_clear_the_step_of_a_later_run(payments, events):
 def test_late_result_does_not_count_for_a_correction():
     ledger = Ledger(steps={"pay": StoredStep("doubted", 1.0, run="first")}, body="corrected")
     step = rules.finish(ledger, rules.Run(token="first", body="original"), "pay", DONE).steps["pay"]
-    assert (step.state, step.result, step.note) == ("doubted", "R1", rules.OTHER_BODY)
+    assert (step.state, step.result, step.note) == ("doubted", "R1", rules.OTHER_BODY + rules.REPEAT_WARNING)
 
 
 @needs_lua
