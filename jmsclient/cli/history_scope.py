@@ -62,7 +62,7 @@ class HistoryScope:
         history = self._history
         if message_id:
             return any(history.lookup_many(trigger, [(stored_id_from_listing(message_id), source) for source in SOURCES]))
-        return any(chain(history.scan_parked(trigger), history.scan_parked(trigger, decided=True), history.scan_pending(trigger)))
+        return any(chain(history.list_parked(trigger), history.list_parked(trigger, decided=True), history.list_pending(trigger)))
 
     def looks_mistyped(self, trigger: str) -> bool:
         """Return whether the history has entries, but none for this trigger in the selected namespace."""

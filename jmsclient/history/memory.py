@@ -75,7 +75,7 @@ class MemoryParkedIndex:
             self._sources.add(key[1])
             insort(self._places.setdefault((key[0], new.group), []), Place(new.number, *key))
 
-    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+    def pending(self, trigger: str, *, small_envelopes: bool) -> Iterator[ParkedMessage]:
         with self._reading() as now:
             copies = (record for key, record in self._records.items() if key[0] == trigger and record.copy is not None)
             return iter([_parked_message(record, now) for record in copies if record.stored.locked_until > now])
@@ -84,13 +84,16 @@ class MemoryParkedIndex:
         with self._reading():
             return sorted({trigger for trigger, _ in self._places})
 
-    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+    def page(self, after: Place, limit: int, *, decided: bool, small_envelopes: bool) -> list[Listed]:
         with self._reading() as now:
             groups = (self._after(after, group) for group in ("decided" if decided else "undecided", "other"))
             records = (self._records[place[1:]] for place in heapq.merge(*groups))
             listed = (record for record in records if (record.is_due(now) if decided else record.stored.is_undecided(now)))
             page = list(islice(listed, limit))
         return [(record.number, _parked_message(record, now)) for record in page]
+
+    def envelope(self, parked: ParkedMessage) -> bytes | None:
+        return parked.envelope  # a listing shares the stored envelopes, so it leaves none out
 
     def count(self, trigger: str) -> tuple[int, bool]:
         with self._reading() as now:

@@ -1,11 +1,15 @@
-"""Lists, counts and finds parked messages through a store's index, at a cost that does not depend on their number (TR-34)."""
+"""Lists, counts and finds parked messages through a store's index, at a cost that does not depend on their number (TR-34).
+
+A page holds no large envelope. Each of those is fetched by a call of its own, so that no call blocks the store for long.
+"""
 
 from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -15,6 +19,8 @@ from jmsclient.history.cursors import Place
 
 EXACT_COUNT = 10_000
 """The number of messages up to which a count must be exact."""
+SMALL_ENVELOPE_BYTES = 128 << 10
+"""The size up to which an envelope may travel with a listing, which saves a round trip."""
 Listed = tuple[float, ParkedMessage]
 """A message, after the `time` of its `Place`."""
 
@@ -25,11 +31,14 @@ class ParkedIndex(Protocol):
     def triggers(self) -> list[str]:
         """Return the triggers that may have parked messages."""
 
-    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+    def page(self, after: Place, limit: int, *, decided: bool, small_envelopes: bool) -> list[Listed]:
         """Return the next messages of the trigger `after.trigger`. Fewer than `limit` means that no more follow."""
 
-    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+    def pending(self, trigger: str, *, small_envelopes: bool) -> Iterator[ParkedMessage]:
         """Yield the messages that `page` leaves out, because their time or lease has not ended."""
+
+    def envelope(self, parked: ParkedMessage) -> bytes | None:
+        """Return a listed message's envelope, or None if the store no longer has it."""
 
     def count(self, trigger: str) -> tuple[int, bool]:
         """Return the number of undecided messages, and whether it is exact."""
@@ -44,27 +53,44 @@ class PagedHistory(DocumentHistory):
     _parked_index: ParkedIndex
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return list(self._scan_index(trigger, Place.parse(""), NO_LIMIT, decided=False))
+        return list(self._whole(self.list_parked(trigger, page_size=NO_LIMIT, small_envelopes=True)))
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        limit = min(limit, NO_LIMIT) if limit >= 0 else NO_LIMIT
-        return list(islice(self._scan_index(trigger, Place.parse(""), limit, decided=True), limit))
+        return list(self._whole(self.list_decided(trigger, limit=limit)))
 
     def scan_parked(
         self, trigger: str | None = None, *, decided: bool = False, after: str = "", page_size: int = 100
     ) -> Iterator[ParkedMessage]:
-        if page_size < 1:
-            raise ConfigurationError(f"page_size={page_size!r}: expected 1 or more")
-        listed = self._merge_pages(trigger, Place.parse(after), min(page_size, NO_LIMIT), decided=decided)
-        return (replace(message, cursor=_place_of(time, message).cursor) for time, message in listed)
+        listed = self._merge_pages(trigger, Place.parse(after), page_size, decided=decided, small_envelopes=True)
+        return self._whole(replace(message, cursor=_place_of(time, message).cursor) for time, message in listed)
 
     def scan_pending(self, trigger: str | None = None) -> Iterator[ParkedMessage]:
-        return (message for name in self._parked_triggers(trigger) for message in self._parked_index.pending(name))
+        return self._whole(self.list_pending(trigger, small_envelopes=True))
+
+    def list_parked(
+        self, trigger: str | None = None, *, decided: bool = False, page_size: int = 100, small_envelopes: bool = False
+    ) -> Iterator[ParkedMessage]:
+        listed = self._merge_pages(trigger, Place.parse(""), page_size, decided=decided, small_envelopes=small_envelopes)
+        return (message for _, message in listed)
+
+    def list_decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+        limit = min(limit, NO_LIMIT) if limit >= 0 else NO_LIMIT
+        return list(islice(self.list_parked(trigger, decided=True, page_size=limit or 1, small_envelopes=True), limit))
+
+    def list_pending(self, trigger: str | None = None, *, small_envelopes: bool = False) -> Iterator[ParkedMessage]:
+        pending = partial(self._parked_index.pending, small_envelopes=small_envelopes)
+        return (message for name in self._parked_triggers(trigger) for message in pending(name))
+
+    def with_envelope(self, parked: ParkedMessage) -> ParkedMessage | None:
+        if parked.has_envelope:
+            return parked
+        envelope = self._parked_index.envelope(parked)
+        return None if envelope is None else replace(parked, envelope=envelope, has_envelope=True)
 
     def count_parked(self, trigger: str | None = None) -> ParkedCount:
         total = ParkedCount()
         for name in self._parked_triggers(trigger):
-            for _, oldest in self._parked_index.page(_start_in(name, Place.parse("")), 1, decided=False):
+            for _, oldest in self._parked_index.page(_start_in(name, Place.parse("")), 1, decided=False, small_envelopes=False):
                 count, exact = self._parked_index.count(name)
                 total = ParkedCount(total.messages + count, max(total.oldest, oldest.age), total.exact and exact)
         return total
@@ -72,24 +98,36 @@ class PagedHistory(DocumentHistory):
     def find_parked(self, id: str, trigger: str | None = None, *, source: str | None = None) -> list[ParkedMessage]:  # noqa: A002
         ids = {stored_id(id), stored_id_from_listing(id)}
         found = [message for name in self._parked_triggers(trigger) for message in self._parked_index.find(name, source, ids)]
-        return sorted(found, key=lambda message: (message.decision is not None and not message.abandoned, -message.age))
+        return sorted(
+            self._whole(found), key=lambda message: (message.decision is not None and not message.abandoned, -message.age)
+        )
 
     def _parked_triggers(self, trigger: str | None) -> list[str]:
         return self._parked_index.triggers() if trigger is None else [trigger]
 
-    def _scan_index(self, trigger: str | None, after: Place, page_size: int, *, decided: bool) -> Iterator[ParkedMessage]:
-        return (message for _, message in self._merge_pages(trigger, after, page_size, decided=decided))
+    def _whole(self, messages: Iterable[ParkedMessage]) -> Iterator[ParkedMessage]:
+        """Fetch the missing envelopes one at a time, and skip the messages that were settled meanwhile."""
+        return filter(None, map(self.with_envelope, messages))
 
-    def _merge_pages(self, trigger: str | None, after: Place, page_size: int, *, decided: bool) -> Iterator[Listed]:
+    def _merge_pages(
+        self, trigger: str | None, after: Place, page_size: int, *, decided: bool, small_envelopes: bool
+    ) -> Iterator[Listed]:
+        if page_size < 1:
+            raise ConfigurationError(f"page_size={page_size!r}: expected 1 or more")
+        page_size = min(page_size, NO_LIMIT)
+
         def pages(start: Place) -> Iterator[Listed]:
             while True:
-                yield from (page := self._parked_index.page(start, page_size, decided=decided))
+                yield from (page := self._parked_index.page(start, page_size, decided=decided, small_envelopes=small_envelopes))
                 if len(page) < page_size:
                     return
                 start = _place_of(*page[-1])
 
-        listings = [pages(_start_in(name, after)) for name in self._parked_triggers(trigger)]
-        yield from heapq.merge(*listings, key=lambda listed: (listed[0], listed[1].trigger))
+        def merged() -> Iterator[Listed]:
+            listings = [pages(_start_in(name, after)) for name in self._parked_triggers(trigger)]
+            yield from heapq.merge(*listings, key=lambda listed: (listed[0], listed[1].trigger))
+
+        return merged()
 
 
 def _place_of(time: float, message: ParkedMessage) -> Place:

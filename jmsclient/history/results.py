@@ -51,6 +51,8 @@ class ParkedMessage:
     """The `after` argument with which `scan_parked` continues behind this message. It is safe in a URL."""
     read_at: float = field(default_factory=time.time, compare=False, repr=False)
     """The time at which the message was read from the store, in seconds since 1970. Its `age` counts until then."""
+    has_envelope: bool = field(default=True, compare=False, repr=False)
+    """False if `list_parked`, `list_decided` or `list_pending` has left `envelope` empty. `with_envelope` then fetches it."""
 
 
 @dataclass(frozen=True, slots=True)

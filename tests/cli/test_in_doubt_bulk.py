@@ -99,7 +99,7 @@ def test_message_that_ran_and_was_parked_again_after_the_preview_is_not_decided(
 def test_one_id_is_looked_up_without_listing_the_others(history, monkeypatch, id_, typed):
     history.park(ORDERS, id_, source="uuid", token="t", envelope=b"", reason="timeout")
     if "\\" not in id_:  # only an id with both a backslash and a control character is ambiguous
-        monkeypatch.setattr(type(history), "scan_parked", None)
+        monkeypatch.setattr(type(history), "list_parked", None)
     assert main(["in-doubt", "decide", typed, "--new"]) == 0
     assert history.get(ORDERS, id_).decision == "new"
 

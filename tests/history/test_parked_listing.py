@@ -10,6 +10,7 @@ import pytest
 from jmsclient.errors import ConfigurationError
 from jmsclient.history import Claim, Complete, Decide, DocumentHistory, Park, Release, SqlHistory, State, open_history
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.paging import SMALL_ENVELOPE_BYTES
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql import parked, tables
 from jmsclient.history.sql.statements import PARKED_INDEX
@@ -72,6 +73,44 @@ def test_scan_passes_messages_that_share_a_time(history):
             seen, cursor = seen + ids(page), page[-1].cursor
             decide_all(history, ids(page))
         assert sorted(seen) == sorted(IDS)
+
+
+ENVELOPES = {"small": b"s", "large": b"l" * (SMALL_ENVELOPE_BYTES + 1), "empty": b""}
+
+
+def park_mixed_sizes(history):
+    history.exchange(
+        [Park(trigger="orders", id=id_, token="parker", envelope=data, reason="timeout") for id_, data in ENVELOPES.items()]
+    )
+
+
+def envelopes(messages):
+    return {message.id: message.envelope for message in messages}
+
+
+def test_scripts_get_whole_messages_of_any_size(history):
+    park_mixed_sizes(history)
+    assert envelopes(history.in_doubt()) == envelopes(history.scan_parked()) == ENVELOPES
+    assert history.get("orders", "large").envelope == ENVELOPES["large"]
+    decide_all(history, ENVELOPES)
+    assert envelopes(history.decided()) == envelopes(history.scan_parked(decided=True)) == ENVELOPES
+    history.exchange([Claim(trigger="orders", id=id_, token="worker", decided=True) for id_ in ENVELOPES])
+    assert envelopes(history.scan_pending()) == ENVELOPES
+
+
+def test_listings_leave_out_envelopes_until_they_are_fetched(history, request):
+    park_mixed_sizes(history)
+    bare = list(history.list_parked())
+    decide_all(history, ENVELOPES)
+    polled = history.list_decided("orders")
+    assert envelopes(map(history.with_envelope, bare)) == envelopes(map(history.with_envelope, polled)) == ENVELOPES
+    if not isinstance(history, MemoryHistory):
+        assert not any(message.has_envelope for message in (*bare, polled[1]))
+        assert polled[0].has_envelope or "mysql" in request.node.name  # a slow MySQL leaves out small envelopes too
+        history.exchange([Claim(trigger="orders", id="large", token="worker", decided=True)])
+        assert envelopes(history.list_pending()) == {"large": b""}
+        history.complete("orders", "large", token="worker")
+        assert history.with_envelope(polled[1]) is None
 
 
 def test_page_size_must_be_positive():

@@ -314,6 +314,7 @@ def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
         owner=_text(owner),
         attempt=int(attempt or 1),
         envelope=envelope or b"",
+        has_envelope=envelope is not None,
         decision=_text(decision),
         decided_by=_text(decided_by),
         decided=max(0, now - int(decided_at or now)) / 1_000_000,

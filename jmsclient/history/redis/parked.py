@@ -11,7 +11,7 @@ from typing import Any
 
 from jmsclient.history.cursors import Place
 from jmsclient.history.ids import SOURCES
-from jmsclient.history.paging import Listed
+from jmsclient.history.paging import SMALL_ENVELOPE_BYTES, Listed
 from jmsclient.history.redis.encoding import (
     PARKED_FIELDS,
     KeyLayout,
@@ -66,21 +66,26 @@ class RedisParkedIndex:
     def triggers(self) -> list[str]:
         return sorted(trigger for triggers in namespaces_of(self._indexes()).values() for trigger in triggers)
 
-    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+    def page(self, after: Place, limit: int, *, decided: bool, small_envelopes: bool) -> list[Listed]:
         index = self._keys.index(after.trigger)
         start = max(1, math.ceil(after.time)), self._keys.entry(*after[1:]) if after.source or after.id else b""
         if decided:
-            return self._walk(index, "decided", start, limit, is_ready_to_apply)
-        now, members, _ = self._members(index, "abandoned", (1, b""), HEAD_SIZE)
+            return self._walk(index, "decided", start, limit, is_ready_to_apply, small_envelopes=small_envelopes)
+        now, members, _ = self._members(index, "abandoned", (1, b""), HEAD_SIZE, small_envelopes=small_envelopes)
         abandoned = sorted(_listed([member for member in members if member[:2] > start], now, is_undecided), key=self._sort_key)
-        waiting = self._walk(index, "undecided", start, limit, is_undecided)
+        waiting = self._walk(index, "undecided", start, limit, is_undecided, small_envelopes=small_envelopes)
         return list(islice(heapq.merge(waiting, abandoned, key=self._sort_key), limit))
 
-    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+    def pending(self, trigger: str, *, small_envelopes: bool) -> Iterator[ParkedMessage]:
         index = self._keys.index(trigger)
         now, _, undecided = self._members(index, "undecided", (1, b""), 0)
         _, keys = self._time_and_members(index, -1 - undecided)  # the undecided part comes last
-        return self._read(index, keys, now, lambda _, decided, lease_expired: decided and not lease_expired)
+        return self._read(index, keys, now, _is_pending, small_envelopes=small_envelopes)
+
+    def envelope(self, parked: ParkedMessage) -> bytes | None:
+        key = self._keys.entry(parked.trigger, parked.source, parked.id)
+        parked_at, envelope = self._checked(self._query(key, [("HMGET", key, "p", "e")])[0])
+        return None if parked_at is None else envelope or b""
 
     def count(self, trigger: str) -> tuple[int, bool]:
         index = self._keys.index(trigger)
@@ -102,13 +107,15 @@ class RedisParkedIndex:
             listed_at = now if self._keys.is_cluster else listed_at or now
             yield from self._read(index, keys, listed_at, is_undecided)
 
-    def _walk(self, index: bytes, part: str, start: Start, limit: int, predicate: Predicate) -> list[Listed]:
+    def _walk(
+        self, index: bytes, part: str, start: Start, limit: int, predicate: Predicate, *, small_envelopes: bool
+    ) -> list[Listed]:
         """Return up to `limit` messages of a part of the index that meet the predicate. A decided one that is running does not."""
         listed: list[Listed] = []
         examined = 0
         while len(listed) < limit:
             size = min(max(limit - len(listed), examined - len(listed)), READ_BATCH_SIZE)
-            now, members, _ = self._members(index, part, start, size)
+            now, members, _ = self._members(index, part, start, size, small_envelopes=small_envelopes)
             listed += _listed(members, now, predicate)
             if len(members) < size:
                 break
@@ -116,9 +123,12 @@ class RedisParkedIndex:
             examined += size
         return listed[:limit]
 
-    def _members(self, index: bytes, part: str, start: Start, size: int) -> tuple[int, list[Member], int]:
+    def _members(
+        self, index: bytes, part: str, start: Start, size: int, keys: Sequence[bytes] = (), *, small_envelopes: bool = False
+    ) -> tuple[int, list[Member], int]:
         """Run the script. Return the server's time, the members, and the size of the undecided part."""
-        request = ("EVAL", SCRIPT, 1, index, part, size, *start, *PARKED_FIELDS)
+        small_size = SMALL_ENVELOPE_BYTES if small_envelopes else 0
+        request = ("EVAL", SCRIPT, 1 + len(keys), index, *keys, part, size, *start, small_size, *PARKED_FIELDS)
         now, members, undecided = self._checked(self._query(index, [request])[0])
         return int(now), [(abs(int(float(score))), key, fields) for key, score, fields in members], undecided
 
@@ -126,12 +136,13 @@ class RedisParkedIndex:
         (seconds, microseconds), keys = map(self._checked, self._query(index, [("TIME",), ("ZRANGE", index, 0, last)]))
         return int(seconds) * 1_000_000 + int(microseconds), keys
 
-    def _read(self, index: bytes, keys: Sequence[bytes], now: int, predicate: Predicate) -> Iterator[ParkedMessage]:
+    def _read(
+        self, index: bytes, keys: Sequence[bytes], now: int, predicate: Predicate, *, small_envelopes: bool = True
+    ) -> Iterator[ParkedMessage]:
         for start in range(0, len(keys), READ_BATCH_SIZE):
             chunk = keys[start : start + READ_BATCH_SIZE]
-            for key, fields in zip(chunk, self._query(index, [("HMGET", key, *PARKED_FIELDS) for key in chunk]), strict=True):
-                if _meets(fields, now, predicate):
-                    yield decode_parked(key, fields, now)
+            _, members, _ = self._members(index, "keys", (1, b""), 0, chunk, small_envelopes=small_envelopes)
+            yield from (message for _, message in _listed(members, now, predicate))
 
     def _sort_key(self, listed: Listed) -> tuple[float, bytes]:
         time, message = listed
@@ -140,6 +151,10 @@ class RedisParkedIndex:
 
 def _listed(members: Iterable[Member], now: int, predicate: Predicate) -> list[Listed]:
     return [(time, decode_parked(key, fields, now)) for time, key, fields in members if _meets(fields, now, predicate)]
+
+
+def _is_pending(_: bytes, decided: bool, lease_expired: bool) -> bool:
+    return decided and not lease_expired
 
 
 def _meets(fields: Any, now: int, predicate: Predicate) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.events import emit
 from jmsclient.history.cursors import Place
-from jmsclient.history.paging import EXACT_COUNT, Listed
+from jmsclient.history.paging import EXACT_COUNT, SMALL_ENVELOPE_BYTES, Listed
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.sql import tables
 from jmsclient.history.sql.dialect import Dialect, dialect_of
@@ -35,6 +35,7 @@ _STOPPED = "state IN ({}) AND decision IS NOT NULL AND lease_until <= :now AND e
 _ABANDONED = _STOPPED.format("'processing'")
 _RUN_AGAIN = _STOPPED.format("'processing', 'retrying', 'failed'")
 _PENDING = "lease_until > :now AND expires_at > 1e300 AND (decision = 'join' OR state IN ('processing', 'retrying', 'failed'))"
+_SMALL_ENVELOPE = f"CASE WHEN length(envelope) <= {SMALL_ENVELOPE_BYTES} THEN envelope END"
 _COLUMNS = "namespace, trigger_id, source, id, reason, copies, owner, attempt, decision, decided_by, decided_at, state"
 
 
@@ -64,7 +65,7 @@ class SqlParkedIndex:
         with self._session(Place(0)) as (query, dialect, _):
             return list(map(dialect.decode_key_part, self._distinct(query, "trigger_id", "namespace = :namespace")))
 
-    def page(self, after: Place, limit: int, *, decided: bool) -> list[Listed]:
+    def page(self, after: Place, limit: int, *, decided: bool, small_envelopes: bool) -> list[Listed]:
         with self._session(after) as (query, dialect, now):
             waiting = _DECIDED if decided else [_UNDECIDED]
             ranges = waiting if self._has_index else [f"({' OR '.join(waiting)})"]
@@ -75,19 +76,26 @@ class SqlParkedIndex:
                 f"AND {dialect.parked_after.format(time)} ORDER BY {order}, source, id LIMIT {limit}) AS part"
                 for condition, time, order in parts
             )
-            rows = query(self._select("at", f"({union} ORDER BY at, source, id LIMIT {limit}) e ORDER BY at, source, id"))
+            entries = f"({union} ORDER BY at, source, id LIMIT {limit}) e ORDER BY at, source, id"
+            rows = query(self._select(dialect, "at", entries, small_envelopes=small_envelopes))
         return _listed(rows, dialect, now)
 
-    def pending(self, trigger: str) -> Iterator[ParkedMessage]:
+    def pending(self, trigger: str, *, small_envelopes: bool) -> Iterator[ParkedMessage]:
         after = Place(0, trigger)
         entries = f"{self._prefix}entries e WHERE {_TRIGGER} AND {_PENDING} AND (source, id) > (:source, :id)"
         while True:
             with self._session(after) as (query, dialect, now):
-                page = _listed(query(self._select("0", f"{entries} ORDER BY source, id LIMIT 100")), dialect, now)
+                select = self._select(dialect, "0", f"{entries} ORDER BY source, id LIMIT 100", small_envelopes=small_envelopes)
+                page = _listed(query(select), dialect, now)
             if not page:
                 return
             yield from (message for _, message in page)
             after = Place(0, trigger, page[-1][1].source, page[-1][1].id)
+
+    def envelope(self, parked: ParkedMessage) -> bytes | None:
+        with self._session(Place(0, parked.trigger, parked.source, parked.id)) as (query, _, _):
+            rows = query(f"SELECT envelope FROM {self._prefix}parked WHERE {_TRIGGER} AND source = :source AND id = :id")
+        return rows[0][0] if rows else None
 
     def count(self, trigger: str) -> tuple[int, bool]:
         with self._session(Place(0, trigger)) as (query, dialect, _):
@@ -105,8 +113,9 @@ class SqlParkedIndex:
     def find(self, trigger: str, source: str | None, ids: Collection[str]) -> list[ParkedMessage]:
         # CASE leaves the primary key as the only index for this query.
         is_listed = f"CASE WHEN {' OR '.join([_UNDECIDED, *_DECIDED, _RUN_AGAIN])} THEN 1 END = 1"
-        select = self._select("0", f"{self._prefix}entries e WHERE {_TRIGGER} AND source = :source AND id = :id AND {is_listed}")
+        entries = f"{self._prefix}entries e WHERE {_TRIGGER} AND source = :source AND id = :id AND {is_listed}"
         with self._session(Place(0, trigger)) as (query, dialect, now):
+            select = self._select(dialect, "0", entries, small_envelopes=True)
             sources = self._distinct(query, "source", _TRIGGER) if source is None else dialect.encode_key([source])
             rows = [row for name in sources for id_ in dialect.encode_key([*ids]) for row in query(select, source=name, id=id_)]
         return [message for _, message in _listed(rows, dialect, now)]
@@ -118,8 +127,9 @@ class SqlParkedIndex:
         hint = dialect.index_hint.format("jmsclient_entries_expire") if self._prefix and not dialect.has_server else ""
         return f"{self._prefix}entries e {hint} WHERE {_TRIGGER} AND expires_at > 1e300"
 
-    def _select(self, time: str, entries: str) -> str:
-        count, parked_at, envelope = map(self._of_copy, ("delivery_count", "parked_at", "envelope"))
+    def _select(self, dialect: Dialect[Any], time: str, entries: str, *, small_envelopes: bool) -> str:
+        count, parked_at = map(self._of_copy, ("delivery_count", "parked_at"))
+        envelope = f"CASE WHEN {dialect.may_read_envelope} THEN {self._of_copy(_SMALL_ENVELOPE)} END" if small_envelopes else "NULL"
         return f"""SELECT {time}, trigger_id, id, source, reason, {count}, {parked_at}, copies, owner, attempt,
             {envelope} AS envelope, decision, decided_by, decided_at, state FROM {entries}"""
 

@@ -79,7 +79,7 @@ class Deployment:
         if len(histories) < 2:
             return histories
         # Two histories use the same store and namespace if they have the same oldest message.
-        oldest = ((next(history.scan_parked(page_size=1), None), history) for history in histories)
+        oldest = ((next(history.list_parked(page_size=1), None), history) for history in histories)
         return list({(parked.trigger, parked.source, parked.id): history for parked, history in oldest if parked}.values())
 
     def outboxes(self) -> list[OutboxStore]:

@@ -26,7 +26,9 @@ class Lane:
         parts.settlements.is_releasing.return_value = False
         parts.claim_batcher = Mock(waiting=self.submitted, submit=self.submitted.extend, submit_parked=self.submitted.extend)
         parts.executor.busy = 0
-        parts.decided = Mock(page_size=3, continues_batch=False, sends_in_order=False, take=lambda limit, _: ["d"] * limit)
+        parts.decided = Mock(
+            page_size=3, has_fetched_enough=False, continues_batch=False, sends_in_order=False, take=lambda limit, _: ["d"] * limit
+        )
         parts.deferred.take = lambda now, limit: []
         parts.flow_control.set_hold_deadlines = list
         parts.suspension.blocks_buffer = False

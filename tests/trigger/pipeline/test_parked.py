@@ -12,9 +12,12 @@ from typing import Any
 
 import pytest
 
-from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
+from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker, connect
+from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import Claim, DocumentHistory, State, open_history
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.paging import SMALL_ENVELOPE_BYTES
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from jmsclient.testing import ScriptedBackend
@@ -353,10 +356,10 @@ def park_decided(history: DocumentHistory, count: int, decision: Status = Status
 @pytest.fixture
 def polls(monkeypatch: pytest.MonkeyPatch, history: DocumentHistory) -> list[int]:
     """Use pages of four messages and no second timed poll, and return the limit of each poll."""
-    limits, decided = list[int](), history.decided
+    limits, decided = list[int](), history.list_decided
     monkeypatch.setattr(parked, "POLL_INTERVAL", 3600.0)
     monkeypatch.setattr(parked, "POLL_LIMIT", 4)
-    monkeypatch.setattr(history, "decided", lambda trigger, limit: limits.append(limit) or decided(trigger, limit=limit))
+    monkeypatch.setattr(history, "list_decided", lambda trigger, limit: limits.append(limit) or decided(trigger, limit=limit))
     return limits
 
 
@@ -451,10 +454,10 @@ def test_decided_message_that_cannot_run_waits_for_timed_poll_and_keeps_its_orde
         ran.append(body)
 
     ids = park_decided(history, 8)
-    stale, decided = history.get(Q, "000"), history.decided
+    stale, decided = history.get(Q, "000"), history.list_decided
     token = history.exchange([Claim(trigger=Q, id="000", source="uuid", token="other", decided=True)])[0].token
     history.park(Q, "000", token=token, source="uuid", envelope=stale.envelope, reason="failed")
-    history.decided = lambda trigger, limit: [stale, *decided(trigger, limit=limit - 1)]
+    history.list_decided = lambda trigger, limit: [stale, *decided(trigger, limit=limit - 1)]
     with worker:
         pipeline = worker.triggers[Q].pipeline
         wait_until(lambda: pipeline._parts.decided._released and len(ran) >= len(expected) and not pipeline.is_occupied)
@@ -548,3 +551,69 @@ def test_decided_message_runs_only_in_a_worker_whose_selector_matches(history, c
         with worker_for("uuid = '1'"):
             wait_until(lambda: not history.decided(Q) and len(runs) == 2)
     assert runs == ["uuid = '2'", "uuid = '1'"]
+
+
+def record_starts(worker: Worker, ran: list[str]) -> None:
+    @worker.trigger(Q)
+    def book(order: str) -> None:
+        ran.append(order[:3])
+
+
+def park_large(history: DocumentHistory, count: int) -> list[str]:
+    ids = [f"{number:03}" for number in range(count)]
+    for id_ in ids:
+        park(history, id_, id_ + "x" * SMALL_ENVELOPE_BYTES)
+        history.decide(Q, id_, Status.NEW, "ada", source="uuid")
+    return ids
+
+
+@pytest.mark.rule("TR-34")
+@pytest.mark.parametrize("order_by", [None, "body.missing", lambda message: message.text[3]], ids=["serial", "no key", "one key"])
+def test_large_decided_messages_run_whole_and_wait_without_their_bodies(backend, history, order_by):
+    ids, ran, held, started = park_large(history, 6), [], [], threading.Event()
+    worker = Worker(backend.url, history=history)
+
+    @worker.trigger(Q, **({"order_by": order_by, "concurrency": 3} if order_by else {}))
+    def book(message: Message) -> None:
+        started.wait()
+        decided = worker.triggers[Q].pipeline._parts.decided
+        held.extend(arrival.content.body() for arrival in decided._decoded.copy().values())
+        ran.append((message.text[:3], len(message.text)))
+
+    with worker:
+        started.set()
+        wait_until(lambda: len(ran) == len(ids))
+    assert (sorted(ran) if order_by == "body.missing" else ran) == [(id_, SMALL_ENVELOPE_BYTES + 3) for id_ in ids]
+    assert isinstance(history, MemoryHistory) or not any(held)
+
+
+@pytest.mark.rule("TR-34")
+def test_failed_fetch_keeps_the_order_of_large_decided_messages(backend, history, monkeypatch):
+    ids, ran, fetch, failures = park_large(history, 3), [], history.with_envelope, ["001"]
+
+    def fail_once(listed):
+        if listed.id in failures:
+            failures.clear()
+            raise HistoryUnavailableError("no answer")
+        return fetch(listed)
+
+    monkeypatch.setattr(history, "with_envelope", fail_once)
+    worker = Worker(backend.url, history=history)
+    record_starts(worker, ran)
+    with worker:
+        wait_until(lambda: len(ran) == len(ids))
+    assert ran == ids
+
+
+@pytest.mark.rule("TR-34")
+def test_new_message_runs_between_large_decided_ones(tmp_path, monkeypatch):
+    monkeypatch.setattr(parked, "MAX_FETCHED_BYTES", 2 * SMALL_ENVELOPE_BYTES)
+    url, ran = f"embedded:{tmp_path.name}", []
+    with open_history(f"sqlite:{tmp_path / 'history.db'}") as history, connect(url) as connection:
+        ids = park_large(history, 20)
+        connection.send(Q, "new")
+        worker = Worker(url, history=history)
+        record_starts(worker, ran)
+        with worker:
+            wait_until(lambda: len(ran) > len(ids))
+    assert ran[-1] == ids[-1]

@@ -105,9 +105,9 @@ class SqliteHistory(PagedHistory):
     def seconds_since_loss(self, trigger: str) -> float:
         return self._file.known_loss_age
 
-    def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
+    def list_decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         self._file.refresh_loss()  # a trigger calls this method regularly even while it is idle
-        return super().decided(trigger, limit=limit)
+        return super().list_decided(trigger, limit=limit)
 
     @property
     def swept(self) -> int:
