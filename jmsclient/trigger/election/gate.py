@@ -112,20 +112,26 @@ class ConsumerGate(Receiver):
         self._admitted = receiver
         self._intake.renewed()
 
-    def close_consumer(self, deadline: float | None) -> bool:
+    def close_consumer(self, deadline: float | None, *, replaces: bool = False) -> bool:
         """Call `close_session` if there is a consumer. An empty session then keeps the lane's place on the connection."""
         if self.consumer is None:
             return True
-        has_returned_messages = self.close_session(deadline)
+        has_returned_messages = self.close_session(deadline, replaces=replaces)
         with suppress(JmsClientError):
             self.session(deadline)
         return has_returned_messages
 
-    def close_session(self, deadline: float | None) -> bool:
-        """Close the consumer with its session. Return whether the broker has its messages back. Raises JmsClientError."""
+    def close_session(self, deadline: float | None, *, replaces: bool = False) -> bool:
+        """Close the consumer with its session. Return whether the broker has its messages back. Raises JmsClientError.
+
+        With `replaces`, another consumer opens first if the broker admits it, so that the queue is never without one.
+        """
         is_lost = self._was_lost_at_close if self.is_closed else self.is_interrupted
         session, self._session, self.consumer = self._session, None, None
         self.admit(None)
+        if replaces:
+            with suppress(JmsClientError):
+                self.open_consumer(deadline)
         if session is not None:
             session.close(deadline)
         if self._close_error is not None:

@@ -244,7 +244,7 @@ class Replica:
             self._gate.open_consumer(self._clock.deadline(BROKER_TIMEOUT))
 
     def _close_consumer(self) -> bool:
-        return self._gate.close_consumer(self._clock.deadline(BROKER_TIMEOUT))
+        return self._gate.close_consumer(self._clock.deadline(BROKER_TIMEOUT), replaces=self._keeps_consumer)
 
     def _set_role(self, role: Role, text: str, level: int = logging.INFO) -> None:
         if role != self._logged_role:

@@ -162,6 +162,20 @@ def test_one_url_that_leads_to_two_brokers_leaves_no_queue_unconsumed(artemis, p
     assert {trigger.role for trigger in triggers} == {"active", "shared"}
 
 
+def test_replica_that_stands_by_again_does_not_purge_the_queue_of_a_second_broker(artemis, purging_artemis, replicas, monkeypatch):
+    monkeypatch.setattr(election, "broker_servers", lambda _: ["balancer:5672"])
+    queue = new_name("purging.")
+    near, far = (as_visitor(artemis, broker.administrator_url) for broker in (artemis, purging_artemis))
+    holder, lone = replicas.start(near, queue), replicas.start(far, queue)
+    send(far, queue, range(20))
+    wait_until(lambda: replicas.runs)
+    successor = replicas.start(near, queue)
+    holder.disable()
+    wait_until(lambda: (successor.role, lone.role) == ("active", "standby"))
+    replicas.may_run.set()
+    wait_until(lambda: sorted(replicas.runs) == list(range(20)), message=lambda: replicas.runs)
+
+
 JAVA_REPLICAS = """
 import threading, time
 from jmsclient import TransientError, TriggerOptions, Worker
