@@ -45,7 +45,8 @@ def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: 
     scope = "; other workers may run them concurrently" if reads_ahead else _scope(order_by, broker_key)
     text = f"trigger {display_name(declaration.name)!r} keeps {subject} in order within this worker{scope}"
     if obstacle is not None:
-        text += f". Its replicas elect no active one, because {obstacle}; change that, run one replica, or set ordered=False"
+        way_out = "remove ordered=True" if order_by is None else "set ordered=False"  # False would end a serial trigger's order
+        text += f". Its replicas elect no active one, because {obstacle}; change that, run one replica, or {way_out}"
     level = logging.INFO if obstacle is None else logging.WARNING
     emit("trigger", "order_within_worker", text, level=level, trigger=declaration.name, order_by=order_by)
 

@@ -350,6 +350,7 @@ def test_start_warns_if_no_election_is_possible(deployment, caplog, browse, sett
     [warning] = [record for record in caplog.records if "in order within this worker" in record.message]
     assert warning.levelname == "WARNING"
     assert f"because {reason}; change that" in warning.message
+    assert warning.message.endswith("remove ordered=True" if "ordered" in settings else "set ordered=False")
 
 
 def test_worker_combines_the_calls_of_its_triggers(deployment):
