@@ -52,6 +52,7 @@ class Replica:
         self._keeps_consumer = keeps_consumer
         self._logged_role: Role | None = None
         self._vacancy: rules.Vacancy | None = None
+        self._probe: rules.Probe | None = None
         self._is_on_other_broker = False
         self._asked_at = -math.inf
         self._inherited_failures_at = -math.inf
@@ -197,13 +198,18 @@ class Replica:
 
     def _has_own_broker(self, lease: Lease) -> bool:
         """Return whether nobody else consumes this replica's queue, although the holder reports that it does."""
+        workload, now = self._workload, self._clock.monotonic()
         if self._is_on_other_broker:
-            return True
-        if not rules.is_consuming(self.client.watch):
+            if self._probe is not None:
+                self._probe = rules.after_request(self._probe, workload.fetched, now, awaits_messages=workload.awaits_messages)
+            self._is_on_other_broker = not rules.is_paused(self._probe, now)
+        elif not rules.is_consuming(self.client.watch):
             self._vacancy = None
         elif self._is_due(RENEW_INTERVAL if self._vacancy and self._vacancy.is_evident else VACANCY_INTERVAL):
-            self._vacancy = self._check_vacancy(lease)
-            self._is_on_other_broker = rules.is_on_other_broker(self._vacancy, self._clock.monotonic())
+            vacancy = self._vacancy = self._check_vacancy(lease)
+            if vacancy is not None and rules.is_on_other_broker(vacancy, now := self._clock.monotonic()):
+                self._is_on_other_broker = True
+                self._probe = None if vacancy.head is None else rules.Probe(vacancy.head, workload.fetched, now)
         return self._is_on_other_broker
 
     def _check_vacancy(self, lease: Lease) -> rules.Vacancy | None:
@@ -211,7 +217,8 @@ class Replica:
             return rules.after_count(self._vacancy, consumers, self._clock.monotonic())
         with suppress(JmsClientError):
             head = self._source.browse_head(self._gate.session(self._clock.deadline(BROKER_TIMEOUT)))
-            return rules.after_browse(self._vacancy, head, lease, self._workload.window, self._clock.monotonic())
+            if not rules.is_withheld(head, self._probe, now := self._clock.monotonic()):
+                return rules.after_browse(self._vacancy, head, lease, self._workload.window, now)
         return None
 
     def _is_due(self, interval: float) -> bool:
@@ -223,7 +230,7 @@ class Replica:
         return True
 
     def _forget_broker(self) -> None:
-        self._vacancy = None
+        self._vacancy = self._probe = None
         self._is_on_other_broker = False
 
     # -- changes of the role ------------------------------------------------------------------------------------------

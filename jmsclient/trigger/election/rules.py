@@ -22,6 +22,8 @@ MAX_OBSERVED_GAP = 5.0
 """The most seconds between two reads that count as silence. Whatever stalled the standby may have stalled the holder too."""
 VACANCY_TIMEOUT = 4.0
 """Seconds for which a queue must seem unconsumed before a standby consumes it. This exceeds `SILENCE`, which explains it better."""
+PROBE_INTERVAL = 150.0
+"""Seconds after which a standby asks again for a message that the broker has given to no replica."""
 CLIENT_PREFETCH = 1000
 """The number of messages that a vendor's client may hold ahead of a queue's head."""
 GROUP_STREAK = 10
@@ -128,6 +130,32 @@ def is_consuming(watch: Watch) -> bool:
 def is_on_other_broker(vacancy: Vacancy | None, now: float) -> bool:
     """Return whether the holder consumes a queue of the same name on another broker."""
     return vacancy is not None and vacancy.is_evident and now - vacancy.since >= VACANCY_TIMEOUT
+
+
+class Probe(NamedTuple):
+    """A standby's request for the message that has stayed at its queue's head. A paused queue keeps its head too."""
+
+    head: int
+    fetched: int
+    """The number of messages that the standby had received before."""
+    since: float
+
+
+def after_request(probe: Probe, fetched: int, now: float, *, awaits_messages: bool) -> Probe | None:
+    """Return the probe after another step, or None once a message has arrived. Time without a request does not count."""
+    if fetched != probe.fetched:
+        return None
+    return probe if awaits_messages else probe._replace(since=now)
+
+
+def is_paused(probe: Probe | None, now: float) -> bool:
+    """Return whether the broker delivers to the standby no more than to the holder, which may therefore be on this broker."""
+    return probe is not None and now - probe.since >= VACANCY_TIMEOUT
+
+
+def is_withheld(head: int | None, probe: Probe | None, now: float) -> bool:
+    """Return whether the standby has lately asked for this message in vain."""
+    return probe is not None and probe.head == head and now - probe.since < PROBE_INTERVAL
 
 
 def is_same_consumer(before: Lease | None, after: Lease | None) -> bool:

@@ -39,6 +39,16 @@ class Workload:
         """Whether this replica is suspended for a reason that the others need not share."""
         return APPLICATION in self._lane_group.suspended or RETRY_FAILURE in self._lane_group.suspended
 
+    @property
+    def awaits_messages(self) -> bool:
+        """Whether the lane has requested messages, and its buffer is empty."""
+        return self._intake.buffer.granted > 0 and not self._intake.buffer.queue
+
+    @property
+    def fetched(self) -> int:
+        """The number of messages that the lane has received."""
+        return self._intake.buffer.fetched
+
     def activity(self) -> Activity:
         if self.pipeline is None or not self.is_suspended:
             return Activity()
@@ -59,7 +69,7 @@ class Workload:
         return replace(
             lease,
             has_groups=self.grouping.has_groups,
-            awaits_messages=buffer.granted > 0 and not buffer.queue,
+            awaits_messages=self.awaits_messages,
             finished=buffer.finished,
             running=list(map(fingerprint, islice(buffer.checked_out.copy().values(), MAX_REPORTED_MESSAGES))),
         )
