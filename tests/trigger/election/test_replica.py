@@ -21,6 +21,8 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.trigger.election import election
 from jmsclient.trigger.election.gate import ConsumerGate
+from jmsclient.trigger.election.rules import PROBE_INTERVAL, UNCOUNTED_TIMEOUT
+from jmsclient.trigger.election.source import SourceInspector
 from jmsclient.worker.worker import config_of
 from jmsclient_embedded.local.transport import EmbeddedTransport
 from tests.support.waiting import TIMEOUT, wait_until
@@ -108,6 +110,10 @@ def ignore(order: str):
     pass
 
 
+def replica_of(trigger):
+    return trigger._lanes[0].replica
+
+
 def describe_sources(monkeypatch, **changes):
     """Make the embedded broker report these facts about every source."""
     original = EmbeddedTransport.source_status
@@ -155,9 +161,61 @@ def test_order_by_with_ordered_false_keeps_the_order_within_the_process(deployme
     assert [order for _, order in deployment.runs] == list(range(6))
 
 
-def test_other_selectors_and_brokers_have_their_own_leases(deployment):
-    triggers = [deployment.start("a"), deployment.start("b", selector="a = 1"), deployment.start("c", url="embedded:other")]
-    assert [trigger.role for trigger in triggers] == ["active"] * 3
+def test_other_selectors_brokers_and_queues_have_their_own_leases(deployment):
+    variants = [{}, {"selector": "a = 1"}, {"url": "embedded:other"}, {"source": "returns"}]
+    triggers = [deployment.start(str(variant), **variant) for variant in variants]
+    deployment.run_for(3)
+    assert [trigger.role for trigger in triggers] == ["active"] * 4
+
+
+def test_consumer_with_another_selector_does_not_prolong_the_wait_for_a_dead_replica(deployment):
+    deployment.start("other", selector="customer = 'Grace'")
+    first, second = (deployment.start(name, selector="customer = 'Ada'") for name in "ab")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replica_of(first), "release", lambda: None)
+        deployment.workers["a"].stop()
+    deployment.run_for(UNCOUNTED_TIMEOUT + 3)
+    assert second.role == "active"
+
+
+def test_replica_that_finds_no_election_possible_consumes_despite_a_lease(deployment, monkeypatch):
+    deployment.start("a").suspend()
+    deployment.run_for(2)
+    describe_sources(monkeypatch, consumers=None)
+    monkeypatch.setattr(SourceInspector, "can_browse", lambda *_: False)
+    assert deployment.start("b").role is None
+    deployment.send([0])
+    wait_until(lambda: deployment.runs == [("b", 0)])
+
+
+def test_replica_whose_consumer_is_interrupted_lets_its_lease_lapse(deployment, monkeypatch, caplog):
+    describe_sources(monkeypatch, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ConsumerGate, "is_interrupted", property(lambda gate: gate is replica_of(first)._gate))
+        deployment.run_until(lambda: second.role == "active")
+    deployment.run_until(lambda: first.role == "standby" and deployment.consumers() == 1)
+    assert "stands by, because another replica has taken over" in caplog.text
+
+
+def test_replica_that_stops_without_its_broker_does_not_release_the_lease(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    _, second = (deployment.start(name) for name in "ab")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ConsumerGate, "is_interrupted", True)
+        deployment.workers["a"].stop()
+    deployment.run_for(3)
+    assert second.role == "standby"  # the broker may still hold messages for the lost consumer
+
+
+def test_stop_releases_a_lease_that_the_history_has_just_lost(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    monkeypatch.setattr(replica_of(first), "step", lambda: None)
+    deployment.clock.advance(LEASE_TTL + 1)
+    deployment.workers["a"].stop()
+    deployment.run_for(3)
+    assert second.role == "active"
 
 
 def test_standby_fails_at_its_start_if_it_could_not_consume(deployment, monkeypatch):
@@ -295,6 +353,19 @@ def test_all_replicas_consume_while_the_broker_keeps_the_groups(deployment, monk
     assert first.role == "active"
 
 
+def test_replicas_keep_sharing_the_groups_after_a_hand_over(deployment, monkeypatch):
+    describe_sources(monkeypatch, keeps_groups=True)
+    deployment.start("a")
+    deployment.send(range(10), JMSXGroupID="Ada")
+    second = deployment.start("b")
+    deployment.run_until(lambda: second.role == "shared")
+    successor = replica_of(second)
+    monkeypatch.setattr(successor, "_lead", lambda _: None)  # the lease stays as it was acquired
+    deployment.workers["a"].stop()
+    deployment.run_until(lambda: second.role == "active")
+    assert successor.client.held.has_groups
+
+
 def test_groups_that_the_broker_keeps_need_no_election(deployment, monkeypatch):
     describe_sources(monkeypatch, keeps_groups=True)
     assert deployment.start("a", order_by=True).role is None
@@ -312,6 +383,46 @@ def test_one_url_that_leads_to_two_brokers_leaves_no_queue_unconsumed(deployment
         deployment.run_until(lambda: sorted(deployment.runs) == [("a", 0), ("b", 1)])
         assert {trigger.role for trigger in triggers} == {"active", "shared"}
     assert "seems to reach another broker" in caplog.text
+
+
+def test_replica_on_a_second_broker_stands_by_once_the_active_one_is_on_its_broker(deployment, monkeypatch):
+    monkeypatch.setattr(election, "broker_servers", lambda _: ["balancer:5672"])
+    with deployment.connect("embedded:third"):
+        far, near = deployment.start("far", url="embedded:third"), deployment.start("near")
+        deployment.run_until(lambda: (far.role, near.role) == ("shared", "active"))
+        monkeypatch.setattr(replica_of(far), "_compete", lambda: None)
+        deployment.workers["near"].stop()
+        successor = deployment.start("successor", url="embedded:third")
+        deployment.run_until(lambda: (far.role, successor.role) == ("standby", "active"))
+
+
+def test_paused_queue_does_not_end_the_election(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    _, second = (deployment.start(name) for name in "ab")
+    deployment.connection.administration.pause_consumption("orders")
+    deployment.send(range(10))
+    deployment.run_until(lambda: second.role == "shared")
+    deployment.run_until(lambda: second.role == "standby")
+    deployment.run_for(12)
+    deployment.connection.administration.resume_consumption("orders")
+    deployment.run_until(lambda: len(deployment.runs) == 10)
+    assert (second.role, deployment.runs) == ("standby", [("a", number) for number in range(10)])
+
+
+def test_paused_queue_of_a_second_broker_is_consumed_after_its_pause(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    monkeypatch.setattr(election, "broker_servers", lambda _: ["balancer:5672"])
+    with deployment.connect("embedded:paused") as second_broker:
+        deployment.send([0], connection=second_broker)
+        second_broker.administration.pause_consumption("orders")
+        _, second = deployment.start("a"), deployment.start("b", url="embedded:paused")
+        deployment.run_until(lambda: second.role == "shared")
+        deployment.run_until(lambda: second.role == "standby")
+        second_broker.administration.resume_consumption("orders")
+        deployment.clock.advance(PROBE_INTERVAL)
+        deployment.run_until(lambda: deployment.runs == [("b", 0)])
+        deployment.run_for(6)
+        assert second.role == "shared"
 
 
 def test_queue_that_needs_its_consumers_gets_no_election(deployment, monkeypatch, caplog):
