@@ -60,13 +60,17 @@ class ParkedSelection:
 
 def still_undecided(history: DocumentHistory, messages: Sequence[SelectedMessage]) -> list[SelectedMessage]:
     """Leave out the messages that were decided, or ran again, after they were selected."""
-    by_trigger = defaultdict(list)
+    entries = entries_of(history, messages)
+    return [message for message, entry in zip(messages, entries, strict=True) if _is_undecided(entry, message.attempt)]
+
+
+def entries_of(history: DocumentHistory, messages: Sequence[SelectedMessage | ParkedMessage]) -> list[Entry | None]:
+    """Look up each message's entry, with one call per trigger."""
+    ids_by_trigger = defaultdict(list)
     for message in messages:
-        by_trigger[message.trigger].append(message)
-    entries: dict[SelectedMessage, Entry | None] = {}
-    for trigger, group in by_trigger.items():
-        entries.update(zip(group, history.lookup_many(trigger, [(message.id, message.source) for message in group]), strict=True))
-    return [message for message in messages if _is_undecided(entries[message], message.attempt)]
+        ids_by_trigger[message.trigger].append((message.id, message.source))
+    entries = {trigger: iter(history.lookup_many(trigger, ids)) for trigger, ids in ids_by_trigger.items()}
+    return [next(entries[message.trigger]) for message in messages]
 
 
 def _is_undecided(entry: Entry | None, attempt: int) -> bool:

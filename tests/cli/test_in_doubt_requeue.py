@@ -4,8 +4,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from jmsclient import IllegalStateError, Message, Queue, ResourceAllocationError, Status, Worker, connect
-from jmsclient.cli.requeue import requeue
+from jmsclient import (
+    ConnectionLostError,
+    HistoryUnavailableError,
+    Message,
+    MessageFormatError,
+    Queue,
+    ResourceAllocationError,
+    SendError,
+    Status,
+    Worker,
+    connect,
+)
+from jmsclient.cli.requeue import BATCH_SIZE, ParkedRequeue
 from jmsclient.history import Join, open_history
 from jmsclient.history.commands import Claim, Complete, Outgoing, split_frames
 from jmsclient.message import MessageKind, PlainContent
@@ -34,6 +45,11 @@ def content(key, destination=ORDERS):
 
 def park(store, key, trigger=ORDERS, envelope=None):
     store.park(trigger, key, source="uuid", token=key, envelope=envelope or encode(content(key, trigger)), reason="abandoned")
+
+
+def requeue(store, send, messages, to=None):
+    with connect(URL) as connection:
+        ParkedRequeue(store, connection, send, to, "ada").run(messages)
 
 
 def waiting(queue):
@@ -117,8 +133,8 @@ def test_message_with_unsent_messages_is_not_requeued(jmsclient, store):
 def test_message_stays_parked_if_the_send_fails(store):
     park(store, "tea")
     (parked,) = store.in_doubt()
-    with connect(URL) as connection, pytest.raises(ResourceAllocationError):
-        requeue(store, connection, Mock(side_effect=ResourceAllocationError("full")), None, parked, "ada")
+    with pytest.raises(ResourceAllocationError):
+        requeue(store, Mock(side_effect=ResourceAllocationError("full")), [parked])
     assert [(left.envelope, left.decision) for left in store.in_doubt()] == [(parked.envelope, None)]
 
 
@@ -128,28 +144,28 @@ def test_undecided_message_is_listed_without_the_time_of_a_decision(jmsclient, s
     assert row[heading.index("decision") :].strip() == ""
 
 
-def test_named_queue_replaces_the_queue_of_a_single_message(store):
+def test_named_queue_replaces_the_queue_of_a_single_message(store, capsys):
     park(store, "tea")
     (parked,) = store.in_doubt()
-    with connect(URL) as connection:
-        assert requeue(store, connection, Mock(), Queue("rest"), parked, "ada") == "requeued on rest"
+    requeue(store, Mock(), [parked], Queue("rest"))
+    assert capsys.readouterr().out.endswith(": requeued on rest\n")
 
 
-def test_named_queue_takes_only_the_members_of_a_join_that_have_no_queue(store):
+def test_named_queue_takes_only_the_members_of_a_join_that_have_no_queue(store, capsys):
     for place in (ORDERS, "topic:///prices"):
         member = {"place": place, "member": "a", "envelope": encode(content("a", place))}
         store.exchange([Join(trigger="j", id="open", source="activation", token="t", needed=3, **member)])
     (parked,) = store.scan_pending()
-    with connect(URL) as connection:
-        assert requeue(store, connection, Mock(), Queue("rest"), parked, "ada") == "requeued on orders and rest"
+    requeue(store, Mock(), [parked], Queue("rest"))
+    assert capsys.readouterr().out.endswith(": requeued on orders and rest\n")
 
 
-def test_message_that_was_decided_after_its_selection_is_not_requeued(store):
+def test_message_that_was_decided_after_its_selection_is_not_requeued(store, capsys):
     park(store, "tea")
     (parked,) = store.in_doubt()
     store.decide(ORDERS, "tea", Status.NEW, "bob")
-    with connect(URL) as connection, pytest.raises(IllegalStateError, match="it has just changed"):
-        requeue(store, connection, Mock(), None, parked, "ada")
+    requeue(store, Mock(), [parked])
+    assert "it has just changed" in capsys.readouterr().err
 
 
 def interfere_after_lookup(store, monkeypatch, command):
@@ -165,19 +181,19 @@ def interfere_after_lookup(store, monkeypatch, command):
     monkeypatch.setattr(store, "lookup_many", look_up_and_interfere)
 
 
-def test_message_that_a_worker_claims_first_is_not_requeued(store, monkeypatch):
+def test_message_that_a_worker_claims_first_is_not_requeued(store, monkeypatch, capsys):
     park(store, "tea")
     store.decide(ORDERS, "tea", Status.NEW, "bob")
     (parked,) = store.decided()
     send = Mock()
     interfere_after_lookup(store, monkeypatch, Claim(trigger=ORDERS, id="tea", source="uuid", token="w", decided=True, lease=600))
-    with connect(URL) as connection, pytest.raises(IllegalStateError, match="a worker holds it"):
-        requeue(store, connection, send, None, parked, "ada")
+    requeue(store, send, [parked])
+    assert "a worker holds it" in capsys.readouterr().err
     send.assert_not_called()
     assert store.lookup(ORDERS, "tea", source="uuid").token == "w"
 
 
-def test_join_set_that_gains_a_member_before_the_claim_is_not_requeued(store, monkeypatch):
+def test_join_set_that_gains_a_member_before_the_claim_is_not_requeued(store, monkeypatch, capsys):
     def join(place):
         member = {"place": place, "member": "a", "envelope": encode(content("a", place))}
         return Join(trigger="j", id="open", source="activation", token="t", needed=3, **member)
@@ -186,8 +202,8 @@ def test_join_set_that_gains_a_member_before_the_claim_is_not_requeued(store, mo
     (parked,) = store.scan_pending()
     send = Mock()
     interfere_after_lookup(store, monkeypatch, join("queue:///payments"))
-    with connect(URL) as connection, pytest.raises(IllegalStateError, match="a worker has just added to its set"):
-        requeue(store, connection, send, None, parked, "ada")
+    requeue(store, send, [parked])
+    assert "a worker has just added to its set" in capsys.readouterr().err
     send.assert_not_called()
     assert [len(list(split_frames(left.envelope))) for left in store.scan_pending()] == [2]
 
@@ -197,3 +213,60 @@ def test_optional_prefix_of_classic_names_the_same_queue(jmsclient, store, trigg
     """Over AMQP, 0.12.0 parked the messages of STOMP and OpenWire senders with that prefix."""
     park(store, "tea", Queue(trigger).address, encode(content("tea", Queue(header).address)))
     assert (jmsclient(*REQUEUE).returncode, waiting(Queue(trigger))) == (0, ["tea"])
+
+
+def park_several(store, keys="abcd"):
+    for key in keys:
+        park(store, key)
+    return store.list_parked()
+
+
+def left(store):
+    return [message.id for message in store.in_doubt()]
+
+
+def test_messages_are_sent_in_batches_and_in_order(store):
+    keys, send = [str(number) for number in range(BATCH_SIZE + 1)], Mock()
+    requeue(store, send, park_several(store, keys))
+    assert [[copy.body() for copy in call.args[1]] for call in send.call_args_list] == [keys[:-1], keys[-1:]]
+    assert left(store) == []
+
+
+@pytest.mark.parametrize(
+    ("error", "stay", "uncertain"),
+    [
+        (SendError("lost", confirmed=["ID:a"], in_doubt=["ID:b", "ID:c"], unsent=["ID:d"]), "bcd", "bc"),
+        (ConnectionLostError("lost"), "abcd", "abcd"),
+        (KeyboardInterrupt(), "abcd", "abcd"),
+        (ResourceAllocationError("full"), "abcd", ""),
+    ],
+)
+def test_interruption_keeps_unconfirmed_messages_and_names_the_uncertain(store, capsys, error, stay, uncertain):
+    send = Mock(side_effect=error)
+    with pytest.raises(type(error)):
+        requeue(store, send, park_several(store))
+    output = capsys.readouterr()
+    assert (left(store), send.call_count) == (list(stay), 1)
+    assert output.out.splitlines() == [f"orders {key}: requeued on orders" for key in "abcd" if key not in stay]
+    assert output.err.splitlines() == [f"orders {key} stays in the history, but may have been requeued too" for key in uncertain]
+
+
+def test_refused_message_does_not_stop_its_batch(store, capsys):
+    sent = []
+
+    def send(_, copies):
+        if any(copy.body() == "b" for copy in copies):
+            raise MessageFormatError("too large")
+        sent.extend(copy.body() for copy in copies)
+
+    requeue(store, send, park_several(store))
+    assert (sent, left(store), capsys.readouterr().err) == (list("acd"), ["b"], "orders b stays in the history: too large\n")
+
+
+def test_history_outage_after_the_send_names_the_requeued_messages(store, capsys, monkeypatch):
+    def send(*_):
+        monkeypatch.setattr(store, "exchange", Mock(side_effect=HistoryUnavailableError("down")))
+
+    with pytest.raises(HistoryUnavailableError):
+        requeue(store, send, park_several(store, "ab"))
+    assert capsys.readouterr().err.splitlines() == [f"orders {key} was requeued, but may also be in the history" for key in "ab"]

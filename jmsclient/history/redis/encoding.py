@@ -299,14 +299,19 @@ def _text(value: bytes | None) -> str | None:
     return None if value is None else value.decode("utf-8", "replace")
 
 
+@lru_cache
+def _unquoted(name: str) -> str:
+    return unquote(name, errors="surrogatepass")
+
+
 def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
     parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, decided_by, decided_at, state, _ = values
     tag, _, source_and_id = key.decode("utf-8", "surrogatepass").partition("}:")
     source, _, id_ = source_and_id.partition(":")
     return ParkedMessage(
-        trigger=unquote(tag.rpartition(":")[2], errors="surrogatepass"),
+        trigger=_unquoted(tag.rpartition(":")[2]),
         id=id_,
-        source=unquote(source, errors="surrogatepass"),
+        source=_unquoted(source),
         reason=_text(reason) or "",
         delivery_count=int(delivery_count or -1),
         age=max(0, now - int(parked_at or now)) / 1_000_000,
