@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Generator, Hashable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from hashlib import blake2b
+from typing import Final, NamedTuple
 
 from jmsclient.destination import Destination, display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
@@ -48,7 +49,21 @@ def identity_of(message: Message) -> Hashable:
     if message.message_id is None:
         with suppress(JmsClientError):
             body = hash(repr(message.content.body()))
-    return message.message_id, repr(sorted(kept_by_copy(properties_of(message)).items())), body
+    text = repr((message.message_id, sorted(kept_by_copy(properties_of(message)).items()), body))
+    return blake2b(text.encode(errors="backslashreplace"), digest_size=16).digest()
+
+
+class LetterFingerprint(NamedTuple):
+    """What a `PagedQueue` needs to know of a message, which is much smaller than its content."""
+
+    identity: Hashable
+    message_id: str | None
+    failure_time: float | None
+    size: int
+
+    @classmethod
+    def of(cls, message: Message) -> LetterFingerprint:
+        return cls(identity_of(message), message.message_id, _failure_time(message), message.arrival.size if message.arrival else 0)
 
 
 class PagedQueue:
@@ -60,25 +75,26 @@ class PagedQueue:
         self._ids: Counter[str | None] = Counter()
         self._failures: Counter[tuple[str | None, float | None]] = Counter()
 
-    def withheld(self, held: Sequence[Message]) -> Generator[Message, None, None]:
+    def withheld(self, held: Sequence[LetterFingerprint]) -> Generator[Message, None, None]:
         """Yield the queue's messages except those that the caller holds, which a browser also shows if they are paged."""
         if (statistics := self._statistics()) is not None and not statistics.messages_current:
             return
         self._ids.clear()
         self._failures.clear()
-        for message in held:
-            self._count(message)
-        unseen = Counter(map(identity_of, held))
+        for letter in held:
+            self._count(letter)
+        unseen = Counter(letter.identity for letter in held)
         try:
             with physical_browser(self._connection, self._queue) as browser:
                 for message in browser:
-                    if unseen[identity := identity_of(message)]:
-                        unseen[identity] -= 1
+                    letter = LetterFingerprint.of(message)
+                    if unseen[letter.identity]:
+                        unseen[letter.identity] -= 1
                     else:
-                        self._count(message)
+                        self._count(letter)
                         yield message
         except ConfigurationError as error:  # the user may consume, but not browse
-            if statistics is not None or sum(message.arrival.size for message in held if message.arrival) >= DEFAULT_READ_BYTES:
+            if statistics is not None or sum(letter.size for letter in held) >= DEFAULT_READ_BYTES:
                 raise IllegalStateError(
                     f"Artemis may deliver only the head of {display_name(self._queue)}; allow browsing, or give --limit: {error}"
                 ) from error
@@ -123,9 +139,9 @@ class PagedQueue:
     def out_of_reach(self) -> IllegalStateError:
         return IllegalStateError(f"the broker does not deliver a selected message: {paging_advice(self._queue)}")
 
-    def _count(self, message: Message) -> None:
-        self._ids[message.message_id] += 1
-        self._failures[message.message_id, _failure_time(message)] += 1
+    def _count(self, letter: LetterFingerprint) -> None:
+        self._ids[letter.message_id] += 1
+        self._failures[letter.message_id, letter.failure_time] += 1
 
     def _statistics(self) -> DestinationStatistics | None:
         """Return the queue's statistics, or None without management rights."""

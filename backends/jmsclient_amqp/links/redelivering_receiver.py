@@ -71,6 +71,9 @@ class RedeliveringReceiver(AmqpReceiver):
             # Withdraw the link's credit and request it again, so that the released messages are delivered first.
             self._request(self.link.endpoint.withdraw(), None)
 
+    def discard_content(self, arrival: Arrival) -> None:
+        """Keep the content, because this receiver delivers a released message again by itself."""
+
     def _redelivery(self, arrival: Arrival) -> Arrival:
         """Create a new delivery of a locally released message. The old delivery stays settled."""
         redelivery = Arrival(

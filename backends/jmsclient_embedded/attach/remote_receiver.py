@@ -17,6 +17,7 @@ from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.message import envelope
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome, Receiver, ReceiverSpec, Sink
+from jmsclient.transport.receiver import DISCARDED_CONTENT
 from jmsclient_embedded.attach.client_connection import ClientConnection
 from jmsclient_embedded.attach.frames import Frame
 from jmsclient_embedded.attach.values import error_from_json, to_json
@@ -171,6 +172,9 @@ class RemoteReceiver(Receiver):
             self.settle(batch, RELEASE)
         else:
             self._sink.delivered(batch)
+
+    def discard_content(self, arrival: Arrival) -> None:
+        arrival.content = DISCARDED_CONTENT
 
     def _decode_arrival(self, header: list[Any], piece: bytes) -> Arrival:
         tag, delivery_count, count_derived, persistent, size, expires_at, settled = header
