@@ -36,6 +36,7 @@ import bench_spring
 import bench_sql
 import bench_steps
 import bench_testing
+import bench_tools
 import bench_trigger
 import bench_waiting
 import bench_workers
@@ -64,6 +65,7 @@ MODULES = (
     bench_inbox,
     bench_console,
     bench_parked,
+    bench_tools,
     bench_amqp,
     bench_artemis,
     bench_aio,
