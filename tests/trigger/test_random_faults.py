@@ -62,9 +62,9 @@ class UnreliableHistory(MemoryHistory):
         self._check()
         return super().lookup_many(trigger, ids)
 
-    def decided(self, trigger: str | None = None, *, limit: int = 100) -> Any:
+    def list_decided(self, trigger: str | None = None, *, limit: int = 100) -> Any:
         self._check()
-        return super().decided(trigger, limit=limit)
+        return super().list_decided(trigger, limit=limit)
 
 
 class RandomRun:
