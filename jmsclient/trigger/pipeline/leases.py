@@ -81,6 +81,14 @@ class Leases:
                 elif item.renew_at < self._next_renewal:
                     self._next_renewal = item.renew_at
 
+    def end_freed(self) -> None:
+        """End the leases of the calls that an operator has freed, so that later messages do not wait for them (OP-11)."""
+        history = self._context.history
+        for item in self._in_flight.running.values():
+            if history is not None and item.freed_by_operator and item.claimed:
+                item.renew_at = None
+                history.add(self._context.commands.end_lease(item), item, lambda item, reply: None)
+
     def deadlines(self) -> list[float]:
         return [] if self._next_renewal == math.inf else [self._next_renewal]
 
