@@ -6,6 +6,8 @@ import re
 import shlex
 import sys
 
+from jmsclient.errors import printable
+
 _PLAIN_ON_WINDOWS = re.compile(r"[\w:/.+=\\-]+", re.ASCII)
 _FISH_SHELL_ESCAPE = re.compile(r"\\(?=[\\']|$)")
 """A backslash that fish would read as an escape even between single quotes."""
@@ -32,7 +34,7 @@ def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform 
 
     Text with a backtick is refused too, because error messages enclose suggested commands in backticks.
     """
-    if not text.isprintable() or "`" in text or (windows and _EXPANDED_ON_WINDOWS.search(text)):
+    if printable(text) != text or "`" in text or (windows and _EXPANDED_ON_WINDOWS.search(text)):
         return placeholder
     if not text:
         return '""'

@@ -25,6 +25,9 @@ MAX_BODY_LENGTH = 20_000
 MAX_SEARCHED_LENGTH = 8 << 20
 MAX_HINT_LENGTH = 80
 MAX_HINT_FIELDS = 3
+_UNSPACED = "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u2e80-\u9fff\uac00-\ud7af\uf900-\ufaff\uff66-\uff9f\U00020000-\U0003ffff"
+"""The scripts whose words do not end at a space: Thai, Lao, Burmese, Khmer, Chinese, Japanese and Korean."""
+_INSIDE_WORD = rf"(?<=[\w-])(?<![{_UNSPACED}])(?=[\w-])(?![{_UNSPACED}])"
 _XML_BOILERPLATE = re.compile(r"""\ufeff|<\?.*?\?>|<!--.*?-->|\sxmlns[:\w.-]*=("[^"]*"|'[^']*')""", re.DOTALL)
 
 
@@ -58,10 +61,7 @@ class ContentFormatter:
         body = self._body(message)
         if isinstance(body, str) and is_xml(body) and has_xml_field(body, name, value):
             return True
-        if isinstance(body, str | bytes) and len(body) <= MAX_SEARCHED_LENGTH:
-            with suppress(ValueError, RecursionError):
-                body = json.loads(body, parse_float=str)  # Java producers send JSON without a content type
-        sources = (properties_of(message), body)
+        sources = (properties_of(message), _with_json_parsed(body))
         return any(
             isinstance(source, Mapping) and name in source and as_text(source[name]).lower() == value.lower() for source in sources
         )
@@ -69,8 +69,12 @@ class ContentFormatter:
     def has_word(self, message: Message, word: str) -> bool:
         """Return whether the body contains this word or phrase, such as an account number, ignoring case."""
         body = self._body(message)
-        text = body if isinstance(body, str) else as_text(body, MAX_SEARCHED_LENGTH)
-        return body is not None and re.search(rf"(?<![\w-]){re.escape(word)}(?![\w-])", text, re.IGNORECASE) is not None
+        if body is None:
+            return False
+        texts = [body if isinstance(body, str) else as_text(body, MAX_SEARCHED_LENGTH)]
+        if not word.isascii() and "\\u" in texts[0]:  # JSON with escapes
+            texts.append(as_text(_with_json_parsed(body), MAX_SEARCHED_LENGTH))
+        return any(re.search(f"(?!{_INSIDE_WORD}){re.escape(word)}(?!{_INSIDE_WORD})", text, re.IGNORECASE) for text in texts)
 
     def details(self, message: Message) -> Json:
         """Return the message's headers, properties, body and send time for display.
@@ -92,6 +96,14 @@ class ContentFormatter:
             return _with_xml_decoded(body_of(message)) if self.shows_bodies else None
         except JmsClientError as error:
             return f"(The body cannot be read: {error})"
+
+
+def _with_json_parsed(body: object) -> object:
+    """Return the value of a text or bytes body that holds JSON, because Java producers send it without a content type."""
+    if isinstance(body, str | bytes) and len(body) <= MAX_SEARCHED_LENGTH:
+        with suppress(ValueError, RecursionError):
+            return json.loads(body, parse_float=str)
+    return body
 
 
 def _with_xml_decoded(body: object) -> object:
