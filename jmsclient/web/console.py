@@ -63,7 +63,9 @@ class ConsoleApplication:
             "holders": lambda query: service.holders(query.get("destination", "")),
             "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query), all_keys=query.get("keys") == "all"),
             "reasons": lambda query: service.messages.reasons(rescan="more" not in query),
-            "dead-letters": lambda query: service.messages.dead_letters(query.get("reason", ""), _row_offset(query)),
+            "dead-letters": lambda query: service.messages.dead_letters(
+                query.get("reason", ""), _row_offset(query), query.get("text")
+            ),
             "outbox": lambda _: service.messages.outbox(),
             "refused": lambda query: service.messages.refused(query.get("reason", ""), _row_offset(query)),
             "find": lambda query: service.messages.find(query.get("q", ""), _row_offset(query)),

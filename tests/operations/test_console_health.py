@@ -57,8 +57,9 @@ def test_search_works_without_the_right_to_browse_the_dead_letters(shop, monkeyp
 def test_incomplete_list_search_and_retry_say_so(shop, monkeypatch):
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.MAX_LETTERS", 2)
     shop.send("a", "b", "c", fails="key", iban="DE02120300")
-    shop.wait_for_problem("3 dead letters")
+    shop.poll("now", lambda now: now["counts"]["dead_letter"] == 3)
     (group,) = shop.reasons(2)
+    shop.wait_for_problem("2 dead letters, and 1 not read yet")
     assert shop.get("reasons")["more"]
     found = shop.get("find", q="de02120300")
     assert (found["total"], found["gaps"][0]) == (2, "Only the first 2 messages of DLQ were read.")

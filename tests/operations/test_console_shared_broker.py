@@ -138,7 +138,7 @@ def test_own_dead_letter_that_replaces_another_services_is_noticed(shop: Shop) -
 def test_dead_letters_of_a_long_queue_are_unread_until_they_are_listed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SEARCH_LIMIT", 2)
     add_dead_letters(shop, 3, "payroll")
-    assert shop.wait_for_problem("3 dead letters")["text"].endswith("3 are not read yet, and may belong to other services.")
+    assert shop.wait_for_problem("3 dead letters, not read yet")["text"].endswith("Unread ones may belong to other services.")
     shop.reasons(3)
     shop.poll("now", lambda now: shares_of(now) == (0, 3, 0))
 
@@ -248,6 +248,8 @@ def test_other_services_dead_letter_is_marked_when_it_is_found_by_a_search(shop:
     page = visit(shop.address)
     page.get_by_role("searchbox").fill("tea")
     page.get_by_role("searchbox").press("Enter")
+    wait_for_text(page, "No message of this service was found")
+    page.locator(".rows a", has_text="another service").click()
     wait_for_text(page, "Belongs to another service: payroll.")
     assert page.locator("article .first").count() == 0
 

@@ -39,6 +39,8 @@ class Deployment:
     ) -> None:
         self.name = name
         self.journal = journal
+        self.worker_name: str | None = None
+        """The name under which the workers write to the journal, if it is known."""
         self.jndi_addresses: frozenset[str] = frozenset()
         """The addresses that the workers look up in JNDI."""
         self._connect = connect
@@ -123,6 +125,7 @@ class WorkerDeployment(Deployment):
 
     def __init__(self, worker: Worker, children: ProcessQuery | None = None) -> None:
         super().__init__(worker.name, lambda: config_of(worker).connect(), {}, config_of(worker).settings()["journal"])
+        self.worker_name = worker.name
         self._worker = worker
         self._children = children
         self._history_lock = threading.Lock()  # held while a history is opened

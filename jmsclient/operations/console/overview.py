@@ -56,6 +56,8 @@ class Overview:
         self._broker = PolledQuery(destinations.sample)
         self._lock = threading.Lock()  # guards `_trigger_metrics` and `_first_seen`; never held while waiting
         self._trigger_metrics = TriggerMetrics()
+        self.sources: dict[str, list[str]] = {}
+        """The addresses that each trigger consumes."""
         self._first_seen: dict[str, float] = {}
 
     def now(self, text: str, actions: Iterable[tuple[float, str]]) -> Json:
@@ -139,7 +141,9 @@ class Overview:
         return ({}, [result]) if isinstance(result, str) else result
 
     def _record_triggers(self, processes: Sequence[ProcessSnapshot]) -> None:
-        self.triggers |= {trigger["name"] for process in processes for trigger in process.status["triggers"]}
+        statuses = [trigger for process in processes for trigger in process.status["triggers"]]
+        self.triggers |= {trigger["name"] for trigger in statuses}
+        self.sources = self.sources | {trigger["name"]: trigger["destinations"] for trigger in statuses}
         if self._destinations.add_destinations(process.status for process in processes):
             self._broker.expire()
 

@@ -272,15 +272,17 @@ def _in_doubt_problems(overview: Json) -> Iterator[Problem]:
 def _dead_letter_problems(overview: Json) -> Iterator[Problem]:
     """Report the dead letters that may be this service's. Those of other services alone are no problem."""
     shares = overview["dead_letters_by_owner"]
-    if shares and (count := shares["own"] + shares["unread"]):
+    if shares and (count := shares["own"] or shares["unread"]):
         title = ("" if overview["dead_letters_exact"] else "At least ") + pluralize(count, "dead letter")
+        if shares["unread"]:
+            title += f", and {shares['unread']:,} not read yet" if shares["own"] else ", not read yet"
         text = "Failed messages are kept until you retry or drop them."
         if top_reason := shares["commonest_reason"]:
             text = f"The most common reason is {top_reason['error']}" + (
                 f" in {top_reason['trigger']}." if top_reason["trigger"] else "."
             )
         if shares["unread"]:
-            text += f" {pluralize(shares['unread'], 'is', 'are')} not read yet, and may belong to other services."
+            text += " Unread ones may belong to other services."
         if shares["others"]:
             text += f" Other services have {shares['others']:,} more."
         yield Problem("dead", "look", title, text, "See why", ("dead-letters",), since=shares["since"], source="dead_letter")

@@ -9,7 +9,7 @@ import json
 import math
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from jmsclient.errors import IllegalStateError, JmsClientError
 from jmsclient.history.notices import HEARTBEATS, NoticeBoard
@@ -72,6 +72,16 @@ class WorkerProcesses:
         if not directly_reached_runs and len(remote_failures) >= len(remote_processes):
             raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
         return failures + remote_failures
+
+    def is_running_any(self, tokens: Collection[str]) -> bool:
+        """Return whether one of these long handler runs is still listed by a process, or that is unknown."""
+        processes, failures = self.query_directly()
+        try:
+            processes = self.from_heartbeats() | processes
+        except JmsClientError:
+            return True
+        triggers = [trigger for process in processes.values() for trigger in process.status["triggers"]]
+        return bool(failures) or any(run["token"] in tokens for trigger in triggers for run in trigger["long_runs"])
 
     def _post(self, request: OperatorRequest, remote_processes: dict[str, ProcessSnapshot]) -> list[str]:
         request_id = secrets.token_hex(8)

@@ -65,13 +65,15 @@ function drawPage() {
 	revealOpenRow();
 }
 
-const othersCount = (name) => (name === "dead_letter" && page.now?.dead_letters_by_owner?.others) || 0;
+const share = (name, owner) => (name === "dead_letter" && page.now?.dead_letters_by_owner?.[owner]) || 0;
+const othersCount = (name) => share(name, "others") + share(name, "unread");
 const ownCount = (name) => page.now?.counts[name] && page.now.counts[name] - othersCount(name);
 
 function othersBadge(name) {
 	const count = othersCount(name);
-	const title = `Other services have ${number(count)}`;
-	return count > 0 && h("small", { title }, `+${shortNumber(count)}`, h("span", { class: "unseen" }, " of other services"));
+	const isRead = !share(name, "unread");
+	const title = isRead ? `Other services have ${number(count)}` : `${number(count)} are not read yet, or belong to other services`;
+	return count > 0 && h("small", { title }, `+${shortNumber(count)}`, h("span", { class: "unseen" }, isRead ? " of other services" : " unread or of other services"));
 }
 
 function badgeText(name) {

@@ -4,7 +4,7 @@ import { h, icon, wrappable } from "./elements.js";
 import { listHeader, messageRows, splitView } from "./lists.js";
 import { messageView } from "./message.js";
 import { repairButtons } from "./repairs.js";
-import { openReason, orderedGroups } from "./server.js";
+import { chosenText, load, openReason, orderedGroups, textKey } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { number, pluralize } from "./words.js";
 
@@ -33,6 +33,7 @@ export function groupsView(title, state, describe, filter = { matches: () => tru
 			listHeader(title),
 			filter.control,
 			others.length > 0 && !own.length && h("p", { key: "none", class: "none next" }, noneText),
+			!orderedGroups().some(filter.matches) && filter.control && h("p", { key: "unmatched", class: "none next" }, "No group matches the filter."),
 			rows("own", own),
 			others.some(filter.matches) && [
 				h("h2", { key: "apart", class: "apart" }, "Other services", h("span", null, number(othersCount))),
@@ -80,7 +81,8 @@ function groupDetails(group, { heading, explanation, facts, all }, state) {
 		explanation && h("p", { class: "facts" }, explanation),
 		hasTypicalText(group) && group.text_count < group.count && h("p", { class: "facts" }, share),
 		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : "No messages remain."),
-		all && groupActions(state, all, count),
+		group.texts?.length > 1 && textFilter(group),
+		all && (chosenText() ? textActions(state, all, chosenText()) : groupActions(state, all, count)),
 		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
 		h("h2", null, "Messages"),
 		messageRows(
@@ -89,6 +91,23 @@ function groupDetails(group, { heading, explanation, facts, all }, state) {
 			true,
 		),
 	);
+}
+
+/** Return a control that limits the group's list and buttons to one of its most common error texts. */
+function textFilter({ reason, texts }) {
+	const onchange = ({ target }) => {
+		page.errorText = target.selectedIndex ? { reason, text: texts[target.selectedIndex - 1][0] } : null;
+		load();
+	};
+	const option = ([text, count]) => h("option", { selected: text === chosenText()?.text }, `${text || "(no text)"} (${number(count)})`);
+	const control = h("select", { "aria-label": "Filter by error text", onchange }, h("option", null, "All texts"), texts.map(option));
+	return h("div", { key: "texts", class: "filter" }, control);
+}
+
+function textActions(state, all, chosen) {
+	const handled = page.list?.items?.filter((message) => page.handled.has(message.key)).length;
+	const count = page.handled.has(textKey(chosen)) || !page.list?.items ? 0 : page.list.total - handled;
+	return groupActions(state, { ...all, text: chosen.text }, count);
 }
 
 /** Return the buttons for the selected messages, or else for `all`, which selects the group's `count` listed messages. */

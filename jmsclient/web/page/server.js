@@ -127,17 +127,23 @@ export async function load() {
 	if (path !== page.path) return;
 	loadMoreReasons();
 	const reason = openReason()?.reason;
-	const query = { "in-doubt": {}, find: first && { q: first } }[view] ?? (reason && { reason });
+	const query = { "in-doubt": {}, find: first && { q: first } }[view] ?? (reason && (chosenText() ?? { reason }));
 	await loadSlot("list", query && (LISTS[view]?.messages ?? view), query);
 	if (path !== page.path) return;
 	rememberListSize();
 	const items = LISTS[view]?.groups ? [] : (page.list?.items ?? []);
 	const key =
 		(view === "in-doubt" ? first : second) ??
-		(wideScreen.matches || (view === "find" && items.length === 1) ? items[0]?.key : null);
+		(opensFirst(view, items) ? items[0]?.key : null);
 	await loadSlot("message", key && "message", { key });
 	render();
 }
+
+/** Return whether a list's first message opens by itself. A search never opens a partial match or another service's message. */
+const opensFirst = (view, items) => (view === "find" ? items[0]?.exact && (wideScreen.matches || items.length === 1) : wideScreen.matches);
+
+/** Return the reason and the error text to which the open group is limited, if it is. */
+export const chosenText = () => (page.errorText?.reason === openReason()?.reason ? page.errorText : null);
 
 const OWNERS = ["own", "unknown", "other"];
 /** Return the groups with this service's first. The outbox's groups have no owner, and keep their order. */
@@ -155,6 +161,7 @@ async function loadMoreReasons() {
 	if (page.reasons !== reasons) return;
 	const items = new Map([...reasons.items, ...response.items].map((group) => [group.reason, group]));
 	page.reasons = { ...response, requestKey: reasons.requestKey, items: [...items.values()] };
+	if (chosenText()) page.errorText = page.list = null;
 	if (page.list?.items?.length < Math.min(100, openReason()?.count) && !page.selected.size && !page.handled.size) page.list = null;
 	if (page.list?.items) page.list.total = Math.max(page.list.total, openReason()?.count ?? 0);
 	render();
@@ -216,6 +223,9 @@ function showProgress() {
 
 const OUTCOMES = { new: "runs again", duplicate: "marked done", send: "sends again", retry: "requeued", drop: "dropped" };
 
+/** Return the key in `page.handled` for the messages of a group that have one error text. */
+export const textKey = ({ reason, text }) => `${reason} ${text}`;
+
 /** Mark the handled messages. `reason` is the group that was open when the action began. */
 function onActionDone(action, response, reason) {
 	const isLastStep = action.step && page.message && page.message.recorded_steps?.filter((step) => step.state === "unfinished").length === 1;
@@ -223,7 +233,8 @@ function onActionDone(action, response, reason) {
 	if (outcome) for (const key of response.done) page.handled.set(key, outcome);
 	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count);
 	const group = page.reasons?.items?.find((item) => item.reason === reason);
-	if (group && ((action.reason && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
+	if (group && ((action.reason && action.text === undefined && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
+	if (action.text !== undefined && response.whole) page.handled.set(textKey(action), outcome);
 	if (page.listed) page.listed.lowest = Infinity;
 	page.selected.clear();
 	showStatus(response.text, !response.whole);

@@ -7,6 +7,7 @@ export const page = {
 	path: [], // the route: the view, followed by the items that are open in it
 	problems: new Map(), // all problems since the view was opened; resolved ones stay, so that the rows do not shift
 	filter: "",
+	errorText: null, // { reason, text }: the error text to which a group of dead letters is limited
 	// Each of the next four is null, { pending }, { error, status } or the server's response. Its `requestKey` identifies the request.
 	list: null,
 	reasons: null,
@@ -30,7 +31,7 @@ export const hashFor = (...path) => "#/" + path.map(encodeURIComponent).join("/"
 export const wideScreen = matchMedia("(min-width: 900px)");
 
 export function clearLists() {
-	Object.assign(page, { list: null, reasons: null, message: null, listed: null });
+	Object.assign(page, { list: null, reasons: null, message: null, listed: null, errorText: null });
 	page.handled.clear();
 	page.removed.clear();
 	page.selected.clear();

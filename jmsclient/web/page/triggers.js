@@ -79,7 +79,7 @@ function triggerDetails(trigger) {
 				yes: "Free",
 				text:
 					"The trigger releases all its messages in that worker and starts new handlers. The old handler cannot be stopped, " +
-					"so its message will be In Doubt when its lease expires." +
+					"so its message will be In Doubt." +
 					(trigger.taken ? ` Up to ${pluralize(trigger.taken, "message")} that it has read ahead will be lost.` : ""),
 			},
 		);

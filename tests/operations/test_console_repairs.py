@@ -1,0 +1,89 @@
+"""An operator finds, retries, drops and frees messages in a real browser, on Artemis with Redis (OP-9, OP-11)."""
+
+from uuid import uuid4
+
+import pytest
+
+from tests.support.browser import click_link, wait_for_text
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.rule("OP-11"), pytest.mark.timeout(400)]
+
+
+@pytest.fixture
+def shop(open_shop, artemis_url, redis_url):
+    queue = f"live.{uuid4().hex}"
+    return open_shop(artemis_url, queue=queue, error_destination=f"{queue}.errors", history=redis_url, lease=300)
+
+
+def press(within, name):
+    within.get_by_role("button", name=name, exact=True).first.click()
+
+
+def press_and_confirm(page, name, answer):
+    press(page, name)
+    press(page.get_by_role("dialog"), answer)
+
+
+def test_search_opens_only_the_answer_which_is_then_retried(shop, visit):
+    shop.send("218", fails="key")
+    shop.reasons(1)
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/find/18")
+    wait_for_text(page.locator(".left"), "No message of this service was found under the id “18”.")
+    wait_for_text(page.locator(".rows"), "Dead letter in book, partial match")
+    wait_for_text(page.locator(".right"), "Choose a message.")
+    page.goto(f"{shop.address}#/find/218")
+    shop.bug_fixed = True
+    press(page, "Retry")
+    wait_for_text(page.locator(".state"), "Completed")
+    assert shop.booked == ["218"]
+
+
+def test_each_error_text_is_retried_or_dropped_by_itself(shop, visit):
+    shop.send("a-1", "a-2", fails="no stock")
+    shop.send("b-1", fails="no stock left")
+    shop.send("c-1", fails="no address")
+    shop.reasons(4)
+    shop.bug_fixed = True
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/dead-letters")
+    page.get_by_label("Filter by error text").select_option(label="no stock (2)")
+    press_and_confirm(page, "Retry all 2", "Retry")
+    wait_until(lambda: shop.booked == ["a-1", "a-2"])
+    page.get_by_label("Filter by error text").select_option(label="no address (1)")
+    press_and_confirm(page, "Drop all 1", "Drop")
+    wait_for_text(page.locator(".right .rows"), "dropped")
+    assert [group["texts"] for group in shop.reasons(1)] == [[["no stock left", 1]]]
+
+
+@pytest.mark.usefixtures("every_run_is_long")
+def test_later_messages_do_not_wait_for_a_freed_handlers_lease(shop, visit):
+    shop.send("70", hangs=True)
+    shop.send("71")
+    (run,) = shop.poll("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
+    page = visit(shop.address)
+    click_link(page, "Show handlers")
+    press_and_confirm(page, "Free 70", "Free")
+    wait_until(lambda: shop.booked == ["71"])
+    assert [parked.id for parked in shop.history.in_doubt()] == ["70"]
+    wait_for_text(page.locator("main"), "1 message is In Doubt")
+    assert "disabled" not in page.locator("main").inner_text()
+    shop.unblock.set()
+    wait_until(lambda: shop.booked == ["71", "70"])
+    assert "the handlers have finished" in shop.act("free", "book", tokens=[run["token"]])["text"]
+
+
+def test_selection_bar_hides_no_focused_row_on_a_phone(open_shop, visit):
+    shop = open_shop()
+    shop.make_in_doubt(*map(str, range(15)))
+    page = visit(shop.address)
+    page.goto(f"{shop.address}#/in-doubt")
+    page.set_viewport_size({"width": 390, "height": 800})
+    wait_for_text(page.locator(".rows"), "14")
+    page.keyboard.press("j")
+    page.keyboard.press("x")
+    for _ in range(14):
+        page.keyboard.press("j")
+        row, bar = page.locator(":focus").bounding_box(), page.locator(".bar").bounding_box()
+        assert row["y"] + row["height"] <= bar["y"] + 1
