@@ -79,6 +79,12 @@ def queue_on(broker, name):
     return broker.getDestination(activemq("command.ActiveMQQueue")(name))
 
 
+def test_classic_is_recognised_as_a_broker_that_purges_no_queue(address):
+    with activemq("ActiveMQConnectionFactory")(f"tcp://{address}").createConnection() as connection:
+        session = connection.createSession(True, 0)
+        assert OpenWireProfile().source_status(session, None, None, connection, None).needs_consumers is False
+
+
 @pytest.mark.parametrize("size", [16, FULL_PREFETCH.messages])
 def test_ordered_close_fetches_the_backlog_although_the_policy_sets_a_prefetch(url, address, name, size):
     profile, factory = OpenWireProfile(), activemq("ActiveMQConnectionFactory")(f"tcp://{address}")
