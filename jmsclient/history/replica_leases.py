@@ -36,6 +36,8 @@ class Lease:
     """Counts the holder's consumers. It rises when the holder reconnects."""
     is_sole_consumer: bool = False
     """Whether the broker counted no consumer before the holder opened its own."""
+    other_consumers: int = 0
+    """The number of consumers that the broker counted before the holder opened its own, less those that have left since."""
     has_groups: bool = False
     """Whether the messages have groups that the broker keeps, so that all replicas consume."""
     has_successor: bool = False

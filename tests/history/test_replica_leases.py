@@ -11,8 +11,8 @@ from jmsclient.history.replica_leases import Lease, LeaseWrite, lease_id, read_l
 pytestmark = pytest.mark.rule("TR-71")
 
 STORED = (
-    b'{"owner":"host:7","holder":"a","state":"offered","term":2,"is_sole_consumer":true,"has_groups":false,"has_successor":true,'
-    b'"follows_failures":false,"awaits_messages":false,"finished":9,"running":[5]}'
+    b'{"owner":"host:7","holder":"a","state":"offered","term":2,"is_sole_consumer":true,"other_consumers":0,"has_groups":false,'
+    b'"has_successor":true,"follows_failures":false,"awaits_messages":false,"finished":9,"running":[5]}'
 )
 LEASE = Lease(
     owner="host:7", holder="a", state="offered", term=2, is_sole_consumer=True, has_successor=True, finished=9, running=[5]

@@ -120,6 +120,8 @@ class Replica:
     def _renew(self, lease: Lease) -> None:
         activity = self._workload.activity()
         state = self._state(activity)
+        if lease.other_consumers:
+            lease = rules.after_own_count(lease, self._source.count_consumers())
         lease = replace(self._workload.add_progress(lease), state=state, has_successor=lease.has_successor and state == "offered")
         self.client.renew(lease, is_periodic=True)
         if (held := self.client.held) is not None and held.has_successor:
@@ -188,7 +190,8 @@ class Replica:
     def _acquire(self, state: LeaseState, consumers: int | None) -> bool:
         previous = self.client.watch.lease or Lease()
         self._awaits_old_consumer_until = -math.inf
-        if not self.client.acquire(Lease(state=state, is_sole_consumer=consumers == 0, has_groups=previous.has_groups)):
+        lease = Lease(state=state, is_sole_consumer=consumers == 0, other_consumers=consumers or 0, has_groups=previous.has_groups)
+        if not self.client.acquire(lease):
             return False
         self._workload.grouping = rules.GroupStreak(has_groups=previous.has_groups)
         self._inherited_failures_at = self._clock.monotonic() if previous.follows_failures else -math.inf

@@ -75,7 +75,7 @@ def may_take_over(watch: Watch, consumers: int | None, *, has_exited: bool) -> b
     lease = watch.lease
     if not may_be_gone(watch, has_exited=has_exited):
         return False
-    if lease is None or lease.has_groups or consumers == 0:
+    if lease is None or lease.has_groups or _has_no_consumer(lease, consumers):
         return True
     if lease.state == "released":
         return consumers is None or watch.silence >= RETURN_TIMEOUT
@@ -88,6 +88,16 @@ def may_start_active(watch: Watch, consumers: int | None, *, has_exited: bool) -
     """Return whether a starting replica may consume at once. It may replace a killed one, which has not been silent for long."""
     has_lost_consumer = watch.lease is not None and watch.lease.state == "consuming" and consumers == 0
     return has_lost_consumer or may_take_over(watch, consumers, has_exited=has_exited)
+
+
+def _has_no_consumer(lease: Lease, consumers: int | None) -> bool:
+    """Return whether the broker counts only the consumers of other programs."""
+    return consumers is not None and consumers <= lease.other_consumers
+
+
+def after_own_count(lease: Lease, consumers: int | None) -> Lease:
+    """Return the lease after its holder has counted the consumers, of which at least one is its own."""
+    return lease if consumers is None else replace(lease, other_consumers=max(0, min(lease.other_consumers, consumers - 1)))
 
 
 # -- one URL that leads to two brokers --------------------------------------------------------------------------------

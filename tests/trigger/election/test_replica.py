@@ -178,6 +178,17 @@ def test_consumer_with_another_selector_does_not_prolong_the_wait_for_a_dead_rep
     assert second.role == "active"
 
 
+def test_consumer_of_another_program_does_not_prolong_the_wait_for_a_dead_replica(deployment):
+    deployment.connection.create_session().create_consumer("orders", selector="customer = 'Grace'")
+    first, second = (deployment.start(name) for name in "ab")
+    deployment.run_for(3)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replica_of(first), "release", lambda: None)
+        deployment.workers["a"].stop()
+    deployment.run_for(6)
+    assert second.role == "active"
+
+
 def test_replica_that_finds_no_election_possible_consumes_despite_a_lease(deployment, monkeypatch):
     deployment.start("a").suspend()
     deployment.run_for(2)

@@ -29,6 +29,8 @@ AMONG_OTHERS = replace(LEASE, is_sole_consumer=False)
         (LEASE, None, True, 3),
         (AMONG_OTHERS, 1, True, 3),
         (AMONG_OTHERS, 1, False, 150),
+        (replace(AMONG_OTHERS, other_consumers=1), 1, False, 3),
+        (replace(AMONG_OTHERS, other_consumers=1), 2, False, 150),
         (RELEASED, 0, False, 0),
         (RELEASED, None, False, 0),
         (RELEASED, 1, False, 1),
@@ -51,6 +53,11 @@ def test_standby_takes_over_after_a_silence_that_depends_on_the_count(lease, con
 def test_starting_replica_replaces_a_holder_that_has_lost_its_consumer(state, consumers, expected):
     watch = Watch(lease=replace(LEASE, state=state), silence=0.5)
     assert rules.may_start_active(watch, consumers, has_exited=False) is expected
+
+
+@pytest.mark.parametrize(("consumers", "others"), [(9, 2), (3, 2), (2, 1), (1, 0), (0, 0), (None, 2)])
+def test_holder_forgets_the_other_consumers_that_have_left(consumers, others):
+    assert rules.after_own_count(replace(LEASE, other_consumers=2), consumers).other_consumers == others
 
 
 def test_silence_leaves_out_the_outages_of_the_history_and_the_stalls_of_the_standby():
