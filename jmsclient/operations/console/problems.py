@@ -13,6 +13,7 @@ from typing import Literal
 
 from jmsclient.operations.console.destinations import PAUSE_KINDS
 from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
+from jmsclient.operations.console.triggers import NO_REPLICA
 
 SLOW_RUN_FACTOR = 3
 """A handler run is reported as slow when it takes this many times its trigger's 99th percentile duration."""
@@ -217,6 +218,9 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
         yield Problem(key, "wrong", title, f"Its messages keep failing. {explanation}", "Resume", act=resume, about=row_key)
     elif state != "enabled":
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
+    elif (trigger["election"] or "").startswith(NO_REPLICA):
+        text = "A standby takes over once the broker has dropped the last active replica's consumer."
+        yield Problem(key, "look", f"{trigger['name']} has no active replica", text, about=row_key)
 
 
 def _long_run_problems(trigger: Json, sources: list[Json], now: float) -> Iterator[Problem]:

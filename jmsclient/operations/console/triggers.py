@@ -10,6 +10,7 @@ from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.text import Json, as_text, process_name, short_name
 from jmsclient.worker.status import TriggerStatus
 
+NO_REPLICA = "no replica"
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
@@ -116,9 +117,12 @@ class TriggerMetrics:
 
 
 def _describe_election(statuses: Sequence[TriggerStatus]) -> str | None:
-    """Return the active replica and the number of standbys, or None if no process stands by."""
-    standbys = sum(status["role"] == "standby" for status in statuses)
+    """Return the active replica and the number of standbys, or None if no process stands by.
+
+    Only standbys are asked, because the last status of a frozen replica still calls it active.
+    """
+    standbys = [status for status in statuses if status["role"] == "standby"]
     if not standbys:
         return None
-    active = sorted({process_name(owner) for status in statuses if (owner := status["active_replica"])})
-    return as_text(f"{' and '.join(active) or 'no replica'} active, {standbys} on standby")
+    active = sorted({process_name(owner) for status in standbys if (owner := status["active_replica"])})
+    return as_text(f"{' and '.join(active) or NO_REPLICA} active, {len(standbys)} on standby")

@@ -11,6 +11,7 @@ from jmsclient.cli.triggers import _row
 from jmsclient.exporters.gauges import gauges
 from jmsclient.history import open_history
 from jmsclient.history.owner import this_process
+from jmsclient.operations.console.problems import _state_problems
 from jmsclient.operations.console.text import process_name
 from jmsclient.operations.console.triggers import TriggerMetrics
 from jmsclient.worker.control import _summary
@@ -42,6 +43,14 @@ def test_console_and_top_name_the_active_replica_and_count_only_its_handlers(wor
     statuses = [{"run": id(worker), "uptime": 1.0, "triggers": [_trigger_status(worker.triggers["book"])]} for worker in workers]
     [row] = TriggerMetrics().rows([SimpleNamespace(status=status, name=ACTIVE, at=0.0) for status in statuses])
     assert _trigger_row(row, 0.0)[1:3] == [f"{ACTIVE} active, 1 on standby", "0 of 4"]
+
+
+def test_console_warns_once_the_standby_has_lost_sight_of_the_active_replica(workers):
+    frozen, standby = (_trigger_status(worker.triggers["book"]) for worker in workers)
+    statuses = [{"run": id(each), "uptime": 1.0, "triggers": [each]} for each in (frozen, standby | {"active_replica": None})]
+    [row] = TriggerMetrics().rows([SimpleNamespace(status=status, name=ACTIVE, at=0.0) for status in statuses])
+    assert row["election"] == "no replica active, 1 on standby"
+    assert [problem.title for problem in _state_problems(row, None)] == ["book has no active replica"]
 
 
 def test_gauge_is_1_in_the_active_replica(workers):
