@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory, ParkedMessage, Step
 
 JSON_FIELDS = ("name", "state", "result", "at", "decided_by", "note")
+UNFINISHED_STEP_WARNING = "a step that is still unfinished parks its message again; decide it with --done or --not-done"
+SKIPPED_STEPS_WARNING = "--duplicate also skips the handler's remaining steps; --done continues behind a step that happened"
 
 
 def step_fields(steps: Sequence[Step], form: str) -> dict[str, Any]:

@@ -80,6 +80,7 @@ def test_dry_run_and_new_clear_no_step(jmsclient, history):
     record(history, pay=TIMED_OUT)
     assert "would be not done" in jmsclient("in-doubt", "decide", "17", "--not-done", "--dry-run", *HISTORY).stdout
     assert states(history) == (["unfinished"], None)
+    assert "remaining steps" in jmsclient("in-doubt", "decide", "17", "--duplicate", "--dry-run", *HISTORY).stderr
     assert "parks its message again" in jmsclient("in-doubt", "decide", "17", "--new", *HISTORY).stderr
     assert states(history) == (["unfinished"], "new")
 
