@@ -104,6 +104,19 @@ def test_other_matches_are_not_the_answer_for_a_waiting_key(open_shop):
     assert "The messages that wait for book were searched by message id and uuid, but not by id_from." in found["gaps"]
 
 
+@pytest.mark.parametrize("key", ["OTU=", "order=95"])
+def test_part_of_an_id_with_an_equals_sign_is_not_the_answer(shop, key):
+    shop.make_in_doubt(f"x{key}")
+    assert results(shop.get("find", q=key)) == [("book", "in_doubt", False)]
+    assert results(shop.get("find", q="item=tea")) == [("book", "in_doubt", True)]
+
+
+def test_base64_key_may_be_among_the_waiting_messages(shop):
+    shop.act("suspend", "book")
+    shop.wait_for_problem("book is suspended")
+    assert any("messages that wait for book" in gap for gap in shop.get("find", q="OTU=")["gaps"])
+
+
 def test_another_services_dead_letter_on_its_own_queue_is_no_result(shop):
     add_dead_letter(shop, "billing", "billing.dead")
     shop.poll("message", lambda message: message["steps"], key="any:95")
