@@ -93,6 +93,20 @@ def test_freeing_hung_handler_does_not_resume_trigger_suspended_by_retry_failure
 
 
 @pytest.mark.rule("OP-11")
+@pytest.mark.usefixtures("every_run_is_long")
+def test_freeing_ends_only_that_handlers_lease_and_disables_nothing(open_shop: Callable[..., Shop], tmp_path: Path) -> None:
+    shop = open_shop(concurrency=2, lease=300)
+    shop.send("freed", "kept", hangs=True)
+    runs = shop.poll("now", lambda now: len(now["triggers"][0]["long_runs"]) == 2)["triggers"][0]["long_runs"]
+    assert shop.act("free", "book", tokens=[run["token"] for run in runs if run["id"] == "freed"])["whole"]
+    wait_until(lambda: "freed" in [parked.id for parked in shop.history.in_doubt()])
+    assert shop.history.lookup("book", "kept", source="uuid").lease_alive
+    journal = tmp_path / "journal.jsonl"
+    wait_until(lambda: "has new handlers" in journal.read_text(encoding="utf-8"))
+    assert '"event": "disabled"' not in journal.read_text(encoding="utf-8")
+
+
+@pytest.mark.rule("OP-11")
 def test_resume_action_does_not_restart_a_stopping_worker(shop: Shop) -> None:
     trigger = shop.worker.triggers["book"]
     trigger.disable()

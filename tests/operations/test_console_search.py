@@ -141,3 +141,10 @@ def test_spaces_and_joiners_stay_text_and_are_found(shop):
     assert (row["id"], shop.get("find", q="471")["items"]) == ("a\xa0b", [])
     body = dict(shop.get("message", key=row["key"])["content"]["body"])
     assert (body | texts, body["attack"]) == (body, r"\u202e\x1b\u2028")
+
+
+def test_word_is_found_in_json_text_with_escapes(shop):
+    shop.history.claim("book", "95", source="uuid", lease=0.0)
+    shop.connection.send("orders", json.dumps({"note": "订单已经发货了"}), properties={"uuid": "95"})
+    shop.wait_for_problem("1 message is In Doubt")
+    assert [row["id"] for row in shop.get("find", q="发货")["items"]] == ["95"]

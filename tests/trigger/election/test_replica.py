@@ -189,6 +189,16 @@ def test_consumer_of_another_program_does_not_prolong_the_wait_for_a_dead_replic
     assert second.role == "active"
 
 
+def test_frozen_replica_is_not_overtaken_after_the_consumer_of_another_program_has_left(deployment, monkeypatch):
+    consumer = deployment.connection.create_session().create_consumer("orders")
+    first, second = (deployment.start(name) for name in "ab")
+    consumer.close()
+    deployment.run_for(3)
+    monkeypatch.setattr(replica_of(first), "step", lambda: None)
+    deployment.run_for(8)
+    assert second.role == "standby"
+
+
 def test_replica_that_finds_no_election_possible_consumes_despite_a_lease(deployment, monkeypatch):
     deployment.start("a").suspend()
     deployment.run_for(2)
