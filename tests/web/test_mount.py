@@ -88,7 +88,9 @@ def test_mounted_metrics_need_a_token(worker, monkeypatch):
 
 
 @pytest.mark.rule("OP-3")
-def test_exporter_and_route_have_the_same_series_and_serve_every_alert(worker):
+def test_exporter_and_route_have_the_same_series_and_serve_every_alert(tmp_path):
+    worker = jmsclient.Worker(f"embedded:{uuid4().hex}?private=yes", history=f"sqlite:{tmp_path}/history.db")
+    worker.trigger("orders", name="book", outbox=True, ordered=True)(lambda: None)
     registry = CollectorRegistry()
     exporter = PrometheusExporter(registry, worker=worker)
     client = TestClient(jmsclient.health(worker, tokens={"prometheus": TOKEN}))

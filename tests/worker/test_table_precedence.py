@@ -233,7 +233,7 @@ def test_forbidden_default_queue_is_only_a_note_if_renamed(configure, monkeypatc
 
     configure('destinations.DLQ.name = "SHOP.DLQ"', URL="embedded:?store=shop.db")
     connect().close()
-    monkeypatch.setattr("jmsclient.cli.dead_letters.peek_messages", peek)
+    monkeypatch.setattr("jmsclient.cli.dead_letters.visit_messages", peek)
     assert main(["dead-letters", "list", *selection]) == code
     assert f"{forbidden} was not searched" in capsys.readouterr().err
 
