@@ -12,8 +12,8 @@ from jmsclient.history.commands import Status
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.history.steps import UNFINISHED_TTL
 from jmsclient.message.dead_letter import DeadLetterRecord
+from jmsclient.trigger.decision import PUT_BACK
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.execution.dead_letters import PUT_BACK
 from jmsclient.trigger.state.work_item import WorkItem, is_unmarked
 
 EXPIRY_MARGIN = 30 * 86400.0
