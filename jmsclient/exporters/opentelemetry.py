@@ -15,6 +15,7 @@ from urllib.parse import unquote
 
 from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter
 
+from jmsclient.buffer.buffer import GAUGE_NAMES
 from jmsclient.destination import Destination, TemporaryQueue, TemporaryTopic
 from jmsclient.events import Event, subscribe
 from jmsclient.exporters.gauges import GAUGES, gauges
@@ -33,7 +34,6 @@ from jmsclient.exporters.totals import (
     totals,
 )
 from jmsclient.instrumentation import instruments
-from jmsclient.prefetch.buffer import GAUGE_NAMES
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
 MAX_PENDING_FAILURES = 10_000

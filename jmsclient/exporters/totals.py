@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Protocol
 
+from jmsclient.buffer.buffer import BufferCounters
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.outbox.relay import Relay
-from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.trigger.state.counters import NAMES
 
@@ -19,7 +19,7 @@ COUNTERS = (*NAMES, "sweeper_removed")
 BUFFER_COUNTERS = tuple(counter.name for counter in fields(BufferCounters))
 """The names of the prefetch buffer's metrics.
 
-The names in `jmsclient.prefetch.buffer.GAUGE_NAMES` are gauges, which can decrease.
+The names in `jmsclient.buffer.buffer.GAUGE_NAMES` are gauges, which can decrease.
 """
 
 

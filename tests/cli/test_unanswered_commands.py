@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from jmsclient import ConnectionLostError, MessageConsumer, Queue, connect, events
+from jmsclient.buffer.intake import Intake
 from jmsclient.cli.main import main
 from jmsclient.cli.repair_tally import RepairTally
 from jmsclient.errors import HistoryUnavailableError
@@ -17,7 +18,6 @@ from jmsclient.message.dead_letter import ORIGINAL_DESTINATION, SERVICE
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import DeadLetterRetry
 from jmsclient.operations.trace import Trace
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from tests.support.amqp.peer import FLOW, Peer, record_credit
 from tests.support.waiting import TIMEOUT, wait_until

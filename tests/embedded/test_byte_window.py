@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Queue
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, ReceiverSpec, TransportSession
 from tests.support.embedded.attach import AttachedClient, open_store
 from tests.support.embedded.client import Connect

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from jmsclient import Connection, MessageConsumer, connect
+from jmsclient.buffer.intake import Intake
 from jmsclient.jms.connection import connect_to
 from jmsclient.options import ConnectionOptions
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.transport.registry import parse_url

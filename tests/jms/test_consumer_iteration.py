@@ -197,7 +197,7 @@ def test_message_released_concurrently_from_buffer_is_not_delivered(
                 before_pop.pop()()
             return super().popleft()
 
-    monkeypatch.setattr("jmsclient.prefetch.buffer.deque", RacingQueue)
+    monkeypatch.setattr("jmsclient.buffer.buffer.deque", RacingQueue)
     consumer = connection.create_session().create_consumer("Q")
     put("a", "b", "c")
     fill(consumer, 3)

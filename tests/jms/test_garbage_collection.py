@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, connect
-from jmsclient.prefetch.intake import Intake
+from jmsclient.buffer.intake import Intake
 from tests.support.jms import fill
 from tests.support.waiting import wait_until
 

@@ -190,7 +190,7 @@ def test_acknowledge_is_ignored_for_copy_and_after_close(shop: Shop) -> None:
 
 PROGRAM = """
 import atexit, sys, jmsclient
-from jmsclient.prefetch.intake import Intake
+from jmsclient.buffer.intake import Intake
 Intake.settle = lambda self, arrivals, outcome: print(outcome.verb.name)
 connection = jmsclient.connect("embedded:")
 {setup}

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import AcknowledgeMode, Session, connect
-from jmsclient.prefetch import pacing
-from jmsclient.prefetch.buffer import Buffer
+from jmsclient.buffer import pacing
+from jmsclient.buffer.buffer import Buffer
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from tests.support.waiting import TIMEOUT, wait_until

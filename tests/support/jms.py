@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 
 from jmsclient import Message, MessageConsumer
-from jmsclient.prefetch.intake import Intake
+from jmsclient.buffer.intake import Intake
 from tests.support.waiting import TIMEOUT, wait_until
 
 

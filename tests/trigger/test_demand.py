@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import permutations
 from unittest.mock import Mock
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import SYSTEM_CLOCK
-from jmsclient.prefetch.intake import Intake
 from jmsclient.trigger.state.demand import Demand, Pause
 
 

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from functools import cached_property
 from threading import Semaphore
 
+from jmsclient.buffer.buffer import BufferCounters
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError
@@ -17,7 +18,6 @@ from jmsclient.jms.core.background_executor import BackgroundExecutor
 from jmsclient.jms.sending.outgoing import MessageIds
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.options import ConnectionOptions
-from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Transport
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock, Duration, Wakeup
 from jmsclient.errors import CloseTimeout, JmsClientError, RequestTimeoutError, UnsupportedFeatureError
 from jmsclient.jms.core.closing import CLOSE_SLACK
@@ -17,7 +18,6 @@ from jmsclient.jms.core.session_guard import SessionGuard
 from jmsclient.jms.receiving.acknowledgement import UnacknowledgedMessages, checked_mode
 from jmsclient.jms.receiving.redelivery_timer import HeldBack
 from jmsclient.options import AcknowledgeMode, check_seconds
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Receiver
 
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 import math
 import weakref
 
+from jmsclient.buffer.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 from jmsclient.destination import display_name
 from jmsclient.events import emit_messages
 from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.options import ConsumerOptions
-from jmsclient.prefetch.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 
 CHECKS_PER_IDLE_TIMEOUT = 30
 """The number of times per `idle_timeout` that the sweeper checks whether the application is still receiving."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import RequestTimeoutError
 from jmsclient.jms.core.session_resources import SessionResources
-from jmsclient.prefetch.intake import Intake
 
 DRAIN_TIMEOUT = 1.0
 """The maximum extra seconds that a receive with prefetch waits after its timeout, so that the broker can finish a drain."""

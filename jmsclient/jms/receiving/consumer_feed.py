@@ -14,6 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConnectionLostError, IllegalStateError
 from jmsclient.instrumentation import instruments
@@ -25,7 +26,6 @@ from jmsclient.jms.receiving.delivery_recorder import DeliveryRecorder
 from jmsclient.jms.receiving.redelivery_timer import RedeliveryTimer
 from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, Arrival, Receiver
 
 SKIP_EXPIRED_TIMEOUT = 0.1

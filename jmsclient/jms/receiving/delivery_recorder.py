@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.concurrency.waits import WaitSteps, as_steps
 from jmsclient.errors import ConnectionLostError
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival
 
 

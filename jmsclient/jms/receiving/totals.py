@@ -10,7 +10,7 @@ from dataclasses import dataclass, fields
 from operator import attrgetter
 from types import MappingProxyType
 
-from jmsclient.prefetch.buffer import BufferCounters
+from jmsclient.buffer.buffer import BufferCounters
 
 _COUNTER_NAMES = tuple(field.name for field in fields(BufferCounters))
 _counter_values = attrgetter(*_COUNTER_NAMES)

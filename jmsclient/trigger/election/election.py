@@ -6,10 +6,10 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
 from jmsclient.history.replica_leases import lease_id
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SourceStatus, Transport, TransportSession
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.reconnect.session import PERMANENT_ERRORS

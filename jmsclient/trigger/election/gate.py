@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.errors import IllegalStateError, JmsClientError
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, Transport, TransportSession
 from jmsclient.transport.receiver import RenewableSink
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.errors import MessageFormatError
 from jmsclient.history.replica_leases import Lease
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.election.rules import Activity, GroupStreak, after_messages

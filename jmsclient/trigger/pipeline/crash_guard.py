@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sized
 
-from jmsclient.prefetch.intake import Intake
+from jmsclient.buffer.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.declaration.spec import Declaration

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from jmsclient.buffer.intake import Intake, is_non_persistent
 from jmsclient.clock import Clock
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.history.trigger_records import TriggerRecord
-from jmsclient.prefetch.intake import Intake, is_non_persistent
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.demand import Demand

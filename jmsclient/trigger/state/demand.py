@@ -11,11 +11,11 @@ import logging
 from collections.abc import Callable
 from enum import StrEnum, auto
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
-from jmsclient.prefetch.intake import Intake
 
 DRAIN_TIMEOUT = 2.0
 

@@ -14,10 +14,10 @@ import pytest
 
 import jmsclient
 from jmsclient import Worker
+from jmsclient.buffer.buffer import BufferCounters
 from jmsclient.clock import SystemClock
 from jmsclient.jms.connection import Connection, connect_to
 from jmsclient.options import ConnectionOptions
-from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import TIMEOUT, wait_until

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import Message, Retry, TransientError, Worker
+from jmsclient.buffer.intake import Intake
 from jmsclient.history import Claim, Decide, Park, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.unreadable import envelope_of
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from tests.support.waiting import TIMEOUT, wait_until

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import Delivery, Message, Status, TransientError, TriggerOptions, Worker
+from jmsclient.buffer.intake import Intake
 from jmsclient.history import HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import UnsupportedFeatureError
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, Sink
 
 

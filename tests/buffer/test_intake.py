@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from jmsclient.buffer.close_report import CloseReport
+from jmsclient.buffer.intake import Intake
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
-from jmsclient.prefetch.close_report import CloseReport
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival
 

@@ -16,15 +16,15 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Literal
 
+from jmsclient.buffer.buffer import Buffer, BufferCounters
+from jmsclient.buffer.close_report import CloseReport
+from jmsclient.buffer.losses import LossCallback, LossReporter, report_interrupted
+from jmsclient.buffer.pacing import ConsumerPacer
+from jmsclient.buffer.settlement import group_by_receiver, settle_all
 from jmsclient.clock import Clock
 from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import ConnectionLostError, JmsClientError, UnsupportedFeatureError
 from jmsclient.events import emit
-from jmsclient.prefetch.buffer import Buffer, BufferCounters
-from jmsclient.prefetch.close_report import CloseReport
-from jmsclient.prefetch.losses import LossCallback, LossReporter, report_interrupted
-from jmsclient.prefetch.pacing import ConsumerPacer
-from jmsclient.prefetch.settlement import group_by_receiver, settle_all
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import ACCEPT, EXPIRE, RELEASE, Arrival, Outcome, Receiver, Verb
 from jmsclient.transport.receiver import RenewableSink

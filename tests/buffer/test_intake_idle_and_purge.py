@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.errors import RequestTimeoutError
-from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
 
 IntakeFactory = Callable[..., Intake]

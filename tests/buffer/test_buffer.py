@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from jmsclient.buffer.buffer import Buffer
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.prefetch.buffer import Buffer
 from jmsclient.transport.contract import Arrival
 
 

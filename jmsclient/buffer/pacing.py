@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 
-from jmsclient.prefetch.buffer import Buffer
+from jmsclient.buffer.buffer import Buffer
 
 MAX_PERIOD = 1.0
 """The seconds over which the pace is measured, unless the idle timeout requires a shorter period."""

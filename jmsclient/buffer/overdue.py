@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from jmsclient.buffer.intake import Intake
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
-from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.capabilities import Capabilities
 
 MIN_CHECK_INTERVAL = 0.001
