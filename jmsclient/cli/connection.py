@@ -19,7 +19,7 @@ from jmsclient.cli.setting_options import SettingOption
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, RequestTimeoutError
 from jmsclient.jms.connection import Connection, connect_to, core_of
 from jmsclient.options import ConnectionOptions, check_seconds
-from jmsclient.transport.frame_limit import is_connection_loss
+from jmsclient.transport.brokers.frame_limit import is_connection_loss
 from jmsclient.transport.redaction import redact
 
 NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits; start the worker that holds the store first"

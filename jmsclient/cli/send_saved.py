@@ -17,7 +17,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
-from jmsclient.transport.origin import unproven_properties
+from jmsclient.transport.brokers.origin import unproven_properties
 
 
 def send_saved(path: str, url: str, destination: Destination, reply_to: str | None, batch_size: int) -> None:

@@ -1,6 +1,6 @@
 """Writes, reads and clears the properties that record why a message was dead-lettered (TR-45).
 
-Any sender can set these properties. `transport/origin.py` decides when they can be trusted.
+Any sender can set these properties. `transport/brokers/origin.py` decides when they can be trusted.
 """
 
 from __future__ import annotations

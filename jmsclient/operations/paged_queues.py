@@ -21,8 +21,8 @@ from jmsclient.message.dead_letter import FAILED_AT
 from jmsclient.operations.browse import physical_browser, properties_of, valid_timestamp
 from jmsclient.system.shell import command_line
 from jmsclient.transport.administration import DestinationStatistics
-from jmsclient.transport.classic_names import is_classic
-from jmsclient.transport.origin import was_moved
+from jmsclient.transport.brokers.classic_names import is_classic
+from jmsclient.transport.brokers.origin import was_moved
 
 DEFAULT_READ_BYTES: Final = 20_000_000
 """Slightly less than the default of `max-read-page-bytes`."""

@@ -17,8 +17,8 @@ from jmsclient.destination import Queue
 from jmsclient.errors import ConnectionLostError, JmsClientError, SendError
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing.conformance import RecordingSink
+from jmsclient.transport.brokers.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient.transport.contract import ReceiverSpec, Sender
-from jmsclient.transport.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient_amqp.primitives import NULL, described, text
 from tests.support.amqp.peer import ATTACH, BEGIN
 from tests.support.amqp.stepped_connection import DeletingBroker, SteppedConnection, condition

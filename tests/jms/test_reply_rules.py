@@ -5,8 +5,8 @@ import pytest
 from jmsclient import ConfigurationError, Delivery, Message, Queue, connect
 from jmsclient.message.envelope import decode, encode
 from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
+from jmsclient.transport.brokers.replies import is_dynamic_reply_queue, reply_destination
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.replies import is_dynamic_reply_queue, reply_destination
 
 
 @pytest.mark.parametrize(

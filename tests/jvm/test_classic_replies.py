@@ -3,7 +3,7 @@
 import pytest
 
 import jmsclient
-from jmsclient.transport.replies import reply_destination
+from jmsclient.transport.brokers.replies import reply_destination
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ClassicWithAmqp

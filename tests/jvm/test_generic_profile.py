@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import Queue
-from jmsclient.transport.replies import reply_destination
+from jmsclient.transport.brokers.replies import reply_destination
 from jmsclient_jvm.profiles import base, generic
 from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize
 

@@ -9,7 +9,7 @@ import jpype
 import pytest
 
 from jmsclient import InvalidDestinationError, Queue, Topic
-from jmsclient.transport.artemis_queues import QueueDefinition
+from jmsclient.transport.brokers.artemis_queues import QueueDefinition
 from jmsclient_jvm import client_log
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.generic import GenericProfile

@@ -22,8 +22,8 @@ from jmsclient.jms.sending.send_errors import SendFailure, classify, is_outage
 from jmsclient.message.commit_groups import GroupedContent
 from jmsclient.outbox.records import to_record
 from jmsclient.outbox.sender import BatchSender
+from jmsclient.transport.brokers.replies import TemporaryQueueGoneError, concerns_temporary
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.replies import TemporaryQueueGoneError, concerns_temporary
 from jmsclient.trigger.execution.send_queue import REFUSAL_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError
 from jmsclient_jvm.sending import producer

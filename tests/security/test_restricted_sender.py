@@ -11,8 +11,8 @@ from click.testing import CliRunner
 
 from jmsclient import Delivery, JmsClientError, Queue, Worker, connect
 from jmsclient.cli.dead_letters import retry
+from jmsclient.transport.brokers.origin import FAILED_AT, ORIGINAL_DESTINATION
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
-from jmsclient.transport.origin import FAILED_AT, ORIGINAL_DESTINATION
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.artemis import INBOX, SENDER
 from tests.support.brokers.fixtures import started

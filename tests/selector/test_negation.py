@@ -6,9 +6,9 @@ from jmsclient import InvalidSelectorError, Queue, Topic
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.selector.negation import bracket_negations, reword_negations
-from jmsclient.transport.artemis_queues import check_selectors
+from jmsclient.transport.brokers.artemis_queues import check_selectors
+from jmsclient.transport.brokers.misread_selectors import MisreadSelectors
 from jmsclient.transport.contract import NotAQueueError, ReceiverSpec
-from jmsclient.transport.misread_selectors import MisreadSelectors
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.destination import Queue, Topic, display_name
 from jmsclient.errors import JmsClientError
-from jmsclient.transport.artemis_queues import SEPARATOR, LinkRole
+from jmsclient.transport.brokers.artemis_queues import SEPARATOR, LinkRole
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import limit_reached

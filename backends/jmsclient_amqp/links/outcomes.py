@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import Final
 
 from jmsclient.message.dead_letter import ERROR_TEXT, ERROR_TYPE
+from jmsclient.transport.brokers.default_outcome import FAILED, UNDELIVERABLE_HERE, DefaultOutcome
 from jmsclient.transport.contract import Outcome, Verb
-from jmsclient.transport.default_outcome import FAILED, UNDELIVERABLE_HERE, DefaultOutcome
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified, rejected
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.products.profiles import ProductProfile

@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from jmsclient.transport.brokers.default_outcome import DefaultOutcome
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
-from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASED, DeliveryState
 from jmsclient_amqp.engine.errors import Condition

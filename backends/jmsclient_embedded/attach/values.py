@@ -28,9 +28,9 @@ from jmsclient.transport.administration import (
     PendingByKind,
     SubscriptionInfo,
 )
+from jmsclient.transport.brokers.replies import TemporaryQueueGoneError
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
-from jmsclient.transport.replies import TemporaryQueueGoneError
 from jmsclient_embedded.attach.frames import ProtocolError
 
 _DATACLASSES = {

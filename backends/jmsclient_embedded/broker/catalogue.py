@@ -11,7 +11,7 @@ from typing import Literal
 
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError
-from jmsclient.transport.replies import TemporaryQueueGoneError
+from jmsclient.transport.brokers.replies import TemporaryQueueGoneError
 from jmsclient_embedded.broker.admission import Admission
 from jmsclient_embedded.broker.deferred_actions import DeferredActions
 from jmsclient_embedded.broker.dispatcher import Dispatcher

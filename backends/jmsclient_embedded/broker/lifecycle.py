@@ -9,8 +9,8 @@ from collections.abc import Callable
 from threading import get_ident
 
 from jmsclient.selector import Selector
+from jmsclient.transport.brokers.default_outcome import DefaultOutcome
 from jmsclient.transport.contract import RELEASE, Receiver, Sink
-from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_embedded.broker.admission import Admission
 from jmsclient_embedded.broker.dispatcher import Dispatcher, call_when_idle, take_undelivered
 from jmsclient_embedded.broker.settlement import Settler

@@ -9,8 +9,8 @@ from jmsclient.concurrency.waits import WaitSteps, waits
 from jmsclient.destination import Queue, Topic, display_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
+from jmsclient.transport.brokers.default_outcome import default_outcome
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receiver, ReceiverSpec, Sink
-from jmsclient.transport.default_outcome import default_outcome
 from jmsclient_embedded.broker.catalogue import TEMPORARY_PREFIX
 from jmsclient_embedded.broker.executor import StepFuture
 from jmsclient_embedded.broker.topics import DURABLE_KINDS

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+from jmsclient.transport.brokers.default_outcome import DefaultOutcome
 from jmsclient.transport.contract import Arrival, Receiver, Sink
-from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
 from jmsclient_embedded.queues.entry import MessageOwner, QueueEntry
 from jmsclient_embedded.queues.transaction import SessionTransaction

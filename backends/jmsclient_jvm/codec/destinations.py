@@ -15,7 +15,7 @@ from jmsclient.destination import Destination, Topic, display_name, parse_destin
 from jmsclient.errors import DestinationPausedError, InvalidDestinationError
 from jmsclient.message.wildcards import matches_on_classic
 from jmsclient.message.wire import WireDetails, wants_non_persistent_reply
-from jmsclient.transport.classic_names import has_stomp_prefix, stomp_prefix_error
+from jmsclient.transport.brokers.classic_names import has_stomp_prefix, stomp_prefix_error
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.profiles.urls import PROVIDER_URL
 

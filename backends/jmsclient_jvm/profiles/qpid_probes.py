@@ -9,7 +9,7 @@ from typing import Any, Final
 import jpype
 
 from jmsclient.destination import Destination
-from jmsclient.transport.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
+from jmsclient.transport.brokers.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
 from jmsclient_jvm.profiles.base import ActiveMqBroker
 
 _ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")

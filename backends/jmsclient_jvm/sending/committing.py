@@ -14,8 +14,8 @@ from jmsclient.concurrency.waits import WaitSteps, as_steps, waits
 from jmsclient.errors import JmsClientError, MessageTooLargeError, RequestTimeoutError, ResourceAllocationError, SendError
 from jmsclient.message import PlainContent
 from jmsclient.message.commit_groups import divide_single_group, group_end
+from jmsclient.transport.brokers.replies import note_temporary
 from jmsclient.transport.contract import Receipt
-from jmsclient.transport.replies import note_temporary
 from jmsclient.transport.sender import DuplicateIdError
 from jmsclient_jvm.errors import SendRefusedAtCommitError, SendRejectedError
 from jmsclient_jvm.sending.attempt import CANCELLED, COMMITTING, LEFT, SendAttempt

@@ -31,7 +31,7 @@ from jmsclient.message.json_text import has_fields
 from jmsclient.message.wire import WireDetails
 from jmsclient.message.xml_bodies import is_element_type
 from jmsclient.options import check_seconds, checked_flag
-from jmsclient.transport.origin import unproven_properties
+from jmsclient.transport.brokers.origin import unproven_properties
 
 _TEXT = MessageKind.TEXT
 _BYTES = MessageKind.BYTES

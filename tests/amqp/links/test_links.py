@@ -35,8 +35,8 @@ from jmsclient.errors import (
 )
 from jmsclient.events import subscribe
 from jmsclient.message import MessageKind, PlainContent
+from jmsclient.transport.brokers.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, ReceiverSpec, Verb
-from jmsclient.transport.replies import TemporaryQueueGoneError, reply_destination
 from jmsclient_amqp import transport as amqp
 from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, symbol, text, uint
 from tests.support.amqp import transport as tools

@@ -17,8 +17,8 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.session import ScriptedSession
 from jmsclient.testing.scripted.transport import ScriptedTransport
+from jmsclient.transport.brokers.replies import note_temporary
 from jmsclient.transport.endpoint import Peer
-from jmsclient.transport.replies import note_temporary
 from jmsclient.trigger.execution import send_queue
 from tests.support.trigger.publishing import (
     FULL,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from jmsclient.destination import Destination
-from jmsclient.transport.artemis_queues import is_on_other_address, unrouted_name_error
+from jmsclient.transport.brokers.artemis_queues import is_on_other_address, unrouted_name_error
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 from jmsclient_amqp.administration.artemis.routing import find_queue
 from jmsclient_amqp.connection.context import AmqpContext

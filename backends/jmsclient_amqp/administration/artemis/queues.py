@@ -15,7 +15,7 @@ from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.selector import Selector
 from jmsclient.transport.administration import MessageHolder, MessageInfo, oldest_first
-from jmsclient.transport.artemis_queues import TEMPORARY_NAME
+from jmsclient.transport.brokers.artemis_queues import TEMPORARY_NAME
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 from jmsclient_amqp.administration.artemis.vocabulary import content_of
 from jmsclient_amqp.administration.browser import Browser, info_of

@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.message import Content
-from jmsclient.transport.artemis_queues import QueueDefinition, check_selectors
+from jmsclient.transport.brokers.artemis_queues import QueueDefinition, check_selectors
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient_amqp.administration.artemis.control import ArtemisControl
 

@@ -19,9 +19,9 @@ from urllib.parse import quote, unquote
 from jmsclient.destination import Destination, Queue, Topic, display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
+from jmsclient.transport.brokers.replies import is_reply_queue
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient.transport.openings import QueueUnavailableError
-from jmsclient.transport.replies import is_reply_queue
 from jmsclient.transport.subscriptions import definition_changed
 from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
 from jmsclient_amqp.connection.errors import exceeds_frame, link_refused, queue_unavailable

@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient import AcknowledgeMode, ConnectionLostError, JmsClientError, SendError, TransactionRolledBackError, connect
 from jmsclient.testing import ScriptedBackend
-from jmsclient.transport.frame_limit import ORDINARY_SIZE
+from jmsclient.transport.brokers.frame_limit import ORDINARY_SIZE
 from jmsclient.transport.reconnect.transport import open_transport
 from jmsclient.transport.registry import parse_failover_urls
 from tests.support.frame_limit import LARGE, LimitedBackend

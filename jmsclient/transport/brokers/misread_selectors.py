@@ -14,7 +14,7 @@ from jmsclient.destination import Topic, display_name
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.events import emit
 from jmsclient.selector.negation import reword_negations
-from jmsclient.transport.artemis_queues import SEPARATOR
+from jmsclient.transport.brokers.artemis_queues import SEPARATOR
 from jmsclient.transport.contract import ReceiverSpec
 
 _LAST_BASIC_CHARACTER: Final = "\uffff"

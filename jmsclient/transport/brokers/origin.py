@@ -16,7 +16,7 @@ from jmsclient.errors import InvalidDestinationError, JmsClientError
 from jmsclient.message.content import Content
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.dead_letter import FAILED_AT, ORIGIN_PROPERTIES, ORIGINAL_DESTINATION
-from jmsclient.transport.addresses import plain_destination
+from jmsclient.transport.brokers.addresses import plain_destination
 
 _ARTEMIS_MOVE_KEYS: Final = (
     ("x-opt-ORIG-ADDRESS", "x-opt-ORIG-QUEUE", "x-opt-ORIG-ROUTING-TYPE"),

@@ -8,7 +8,7 @@ import pytest
 from jmsclient import ConfigurationError, ConnectionLostError
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.transport import delays
+from jmsclient.transport.brokers import delays
 
 
 def due_in(seconds):

@@ -17,8 +17,8 @@ from jmsclient.message import Content
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.selector import Selector, compile_selector
 from jmsclient.selector.negation import bracket_negations
+from jmsclient.transport.brokers.origin import origin_of, subscription_queue_of
 from jmsclient.transport.contract import NotAQueueError
-from jmsclient.transport.origin import origin_of, subscription_queue_of
 from jmsclient.transport.subscriptions import without_suffix
 
 SEPARATOR: Final = "::"

@@ -1,0 +1,1 @@
+"""Rules about particular brokers, which several backends or the commands share."""
