@@ -13,7 +13,7 @@ from pathlib import Path
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.options import DefaultReadAhead
-from jmsclient.url_parameters import UrlParameters
+from jmsclient.urls.parameters import UrlParameters
 from jmsclient_embedded.pauses import PauseKind
 from jmsclient_embedded.settings import QueueSettings
 

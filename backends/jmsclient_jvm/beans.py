@@ -9,7 +9,7 @@ from typing import Any
 import jpype
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.url_parameters import parse_boolean
+from jmsclient.urls.parameters import parse_boolean
 
 
 def _boolean(text: str) -> Any:

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.transport.redaction import parameter_label
-from jmsclient.url_parameters import UrlParameters
+from jmsclient.urls.parameters import UrlParameters
+from jmsclient.urls.redaction import parameter_label
 from jmsclient_jvm.errors import MissingRequirementError
 
 PARAMETERS = (

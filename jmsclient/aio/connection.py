@@ -30,7 +30,7 @@ from jmsclient.message import Message
 from jmsclient.options import AcknowledgeMode, ConnectionOptions, check_seconds
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.url_objects import Url, url_text
+from jmsclient.urls.objects import Url, url_text
 
 
 @opens

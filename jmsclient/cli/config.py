@@ -24,7 +24,7 @@ from jmsclient.settings import (
     read_settings,
     unknown_variables,
 )
-from jmsclient.transport.redaction import HIDDEN, redact
+from jmsclient.urls.redaction import HIDDEN, redact
 from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables
 from jmsclient.worker.worker import config_of

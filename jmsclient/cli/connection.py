@@ -20,7 +20,7 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.jms.connection import Connection, connect_to, core_of
 from jmsclient.options import ConnectionOptions, check_seconds
 from jmsclient.transport.brokers.frame_limit import is_connection_loss
-from jmsclient.transport.redaction import redact
+from jmsclient.urls.redaction import redact
 
 NON_PERSISTENT_LOSS = "non-persistent messages are lost when this command exits; start the worker that holds the store first"
 READ_IN_PART = "nothing was changed, and any output is incomplete, so run the command again"

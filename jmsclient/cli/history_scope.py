@@ -11,7 +11,7 @@ from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
 from jmsclient.message.sender_ids import jms_ids
-from jmsclient.transport.redaction import redact
+from jmsclient.urls.redaction import redact
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 from jmsclient.worker.trigger_tables import TriggerTables
 

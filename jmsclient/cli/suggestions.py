@@ -6,7 +6,7 @@ import click
 from click.core import ParameterSource
 
 from jmsclient.system.shell import command_line, quote_argument
-from jmsclient.transport.redaction import redact
+from jmsclient.urls.redaction import redact
 
 
 def suggest(words: str, *options: str) -> str:

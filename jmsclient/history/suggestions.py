@@ -10,7 +10,7 @@ from jmsclient.errors import ConfigurationError, printable
 from jmsclient.history.contract import DocumentHistory
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES, read_settings
 from jmsclient.system.shell import command_line, quote_argument
-from jmsclient.transport.redaction import HIDDEN, redact
+from jmsclient.urls.redaction import HIDDEN, redact
 
 
 def entry_command(words: str, history: DocumentHistory, trigger: str, entry_id: str | None = None) -> str:

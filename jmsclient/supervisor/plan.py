@@ -14,8 +14,8 @@ from jmsclient.destination import Topic, display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import emit
 from jmsclient.transport.failover import is_failover
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
+from jmsclient.urls.redaction import redact
 from jmsclient.worker import Worker
 from jmsclient.worker.registry import destinations_of
 from jmsclient.worker.worker import config_of

@@ -21,7 +21,7 @@ from jmsclient.transport.contract import (
     TransportSession,
 )
 from jmsclient.transport.registry import find_backend, parse_url
-from jmsclient.transport.url_objects import Url, url_text
+from jmsclient.urls.objects import Url, url_text
 from jmsclient.worker.worker import Worker, config_of
 
 MAX_LISTED_MESSAGES = 100_000

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
-from jmsclient.transport.redaction import redact
+from jmsclient.urls.redaction import redact
 
 EMBEDDED_PRODUCT = "jmsclient-embedded"
 

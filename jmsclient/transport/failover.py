@@ -12,7 +12,7 @@ from jmsclient.clock import Clock
 from jmsclient.concurrency.backoff import next_delay
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
-from jmsclient.url_parameters import UrlParameters
+from jmsclient.urls.parameters import UrlParameters
 
 SCHEME = "failover"
 ATTEMPTS_PARAMETER = "max_reconnect_attempts"

@@ -5,8 +5,8 @@ import pytest
 import jmsclient
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.registry import open_history
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import find_backend, parse_failover_urls, parse_url
+from jmsclient.urls.redaction import redact
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 KEY = "SharedAccessKeyName=Root;SharedAccessKey=a+b/c="

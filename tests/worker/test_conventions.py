@@ -15,7 +15,7 @@ from jmsclient.cli.loader import load_worker
 from jmsclient.history import open_history
 from jmsclient.outbox import Outbox
 from jmsclient.transport.registry import parse_url
-from jmsclient.transport.url_objects import url_text
+from jmsclient.urls.objects import url_text
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 APP = """

@@ -15,8 +15,8 @@ from jmsclient import ConfigurationError, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.cli.setting_options import flags_source
 from jmsclient.testing import Jms
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
+from jmsclient.urls.redaction import redact
 from jmsclient.worker.worker import config_of
 from tests.support.docs import ROOT, blocks
 

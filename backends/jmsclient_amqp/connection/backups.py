@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jmsclient.transport.contract import Endpoint
-from jmsclient.transport.redaction import HOST_NAME
+from jmsclient.urls.redaction import HOST_NAME
 
 MAX_BACKUPS: Final = 8
 

@@ -12,8 +12,8 @@ from urllib.parse import unquote
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.transport.contract import Endpoint
-from jmsclient.transport.redaction import HOST_NAME
-from jmsclient.url_parameters import UrlParameters, parse_integer
+from jmsclient.urls.parameters import UrlParameters, parse_integer
+from jmsclient.urls.redaction import HOST_NAME
 
 PORTS: Final = {"amqp": 5672, "amqps": 5671}
 MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN", "ANONYMOUS")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.url_parameters import UrlParameters
+from jmsclient.urls.parameters import UrlParameters
 
 _DETAILS = ("ca_file", "cert_file", "key_file", "key_password", "verify")
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from django.conf import settings
 
 from jmsclient import ConfigurationError, WorkerOptions
-from jmsclient.transport.url_objects import url_text
+from jmsclient.urls.objects import url_text
 
 _TYPES: dict[str, tuple[type, ...]] = {
     "URL": (str, type(None)),

@@ -5,8 +5,8 @@ import pytest
 from jmsclient import ConfigurationError, InvalidDestinationError, connect
 from jmsclient.destination import parse_destination
 from jmsclient.settings import read_settings
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_url
+from jmsclient.urls.redaction import redact
 
 
 def parameters(url):

@@ -9,8 +9,8 @@ from urllib.parse import quote, unquote
 
 from jmsclient.errors import ConfigurationError, StoreError
 from jmsclient.history import open_history
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import find_backend, parse_failover_urls
+from jmsclient.urls.redaction import redact
 from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_amqp.products.measurements import read_measurements
 from jmsclient_embedded.parameters import ALLOWED, parse_parameters

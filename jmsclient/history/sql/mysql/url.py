@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter
-from jmsclient.url_parameters import parse_boolean, parse_integer
+from jmsclient.urls.parameters import parse_boolean, parse_integer
+from jmsclient.urls.redaction import HOST_NAME, has_misplaced_parameter
 
 CONNECT_TIMEOUT = 2
 _FORM = "the URL is invalid; expected mysql://[USER:PASSWORD@]HOST[:PORT]/DATABASE, user and password percent-encoded"

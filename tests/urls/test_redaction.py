@@ -9,8 +9,8 @@ import pytest
 from jmsclient import Worker
 from jmsclient.errors import JmsClientError
 from jmsclient.history import SqlHistory, open_history
-from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
+from jmsclient.urls.redaction import redact
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 SECRETS = ["hush", *(f"hush{mark}hush" for mark in [*"@/?#&;,:=% )[\n", "://", "?x=", "&x="])]

@@ -9,7 +9,7 @@ from jmsclient import ConfigurationError
 from jmsclient.destination import ReadAheadAllowed, parse_destination
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.registry import parse_failover_urls, parse_url
-from jmsclient.url_parameters import parse_integer
+from jmsclient.urls.parameters import parse_integer
 from jmsclient_amqp.connection.settings import parse_endpoint
 from jmsclient_embedded.parameters import parse_parameters
 from jmsclient_embedded.pauses import PauseKind

@@ -1,0 +1,1 @@
+"""URLs of brokers and histories: their parameters, and their display without secrets."""
