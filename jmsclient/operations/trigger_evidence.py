@@ -16,7 +16,7 @@ from jmsclient.message import Message
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import read_heartbeats
 from jmsclient.operations.dead_letters import record_of
-from jmsclient.trigger.execution.dead_letters import dead_letter_id
+from jmsclient.trigger.sending.dead_letters import dead_letter_id
 from jmsclient.worker.subscription_records import REPLACED, TRIGGERS
 
 

@@ -11,7 +11,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import TRIGGER
 from jmsclient.message.envelope import encode
 from jmsclient.options import WorkerOptions
-from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
+from jmsclient.trigger.sending.dead_letters import ORIGINAL_DESTINATION
 from jmsclient.worker.trigger_names import match_trigger
 
 URL = "embedded:?store=store.db"

@@ -24,7 +24,7 @@ from jmsclient.outbox.records import to_record
 from jmsclient.outbox.sender import BatchSender
 from jmsclient.transport.brokers.replies import TemporaryQueueGoneError, concerns_temporary
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.trigger.execution.send_queue import REFUSAL_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.sending.send_queue import REFUSAL_TIMEOUT, SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError
 from jmsclient_jvm.sending import producer
 from tests.support.fake_jms_answers import AnsweringBroker, FakeAnswers

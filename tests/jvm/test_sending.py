@@ -22,8 +22,8 @@ from jmsclient.message.commit_groups import commit_group, divide_single_group
 from jmsclient.outbox.sender import BatchSender
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.sender import UnsafeRepeatError
-from jmsclient.trigger.execution.outbox import stage
-from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
+from jmsclient.trigger.sending.outbox import stage
+from jmsclient.trigger.sending.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from jmsclient_jvm.errors import SendRefusedAtCommitError
 from tests.support.fake_jms_sends import OUT, FakeBroker, line

@@ -1,1 +1,1 @@
-"""Handler calls: threads, tasks, batches, transactions and outgoing messages. Read `executor.py` first."""
+"""Handler calls: threads, tasks, batches and transactions. Read `executor.py` first."""

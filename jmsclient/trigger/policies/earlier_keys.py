@@ -12,8 +12,8 @@ from jmsclient.history.entries import Entry, Reply
 from jmsclient.message import Message
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId
-from jmsclient.trigger.execution.dead_letters import failed_run
 from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.sending.dead_letters import failed_run
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
     OptionalSteps,

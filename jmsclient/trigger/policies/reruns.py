@@ -12,8 +12,8 @@ import logging
 
 from jmsclient.history.commands import Entry, State, Status
 from jmsclient.trigger.decision import RAN_IN_DOUBT, InDoubtReason
-from jmsclient.trigger.execution.dead_letters import failed_run
 from jmsclient.trigger.policies import in_doubt_text
+from jmsclient.trigger.sending.dead_letters import failed_run
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from jmsclient.trigger.state.work_item import WorkItem, is_unmarked

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 MODES = ["plain", "transacted", "outbox"]
 UNRECOGNISED = 0
 ALL, OTHERS = [0, 1, 2, 3], [0, 2, 3]
-REFUSAL_TIMEOUT = "jmsclient.trigger.execution.send_queue.REFUSAL_TIMEOUT"
+REFUSAL_TIMEOUT = "jmsclient.trigger.sending.send_queue.REFUSAL_TIMEOUT"
 
 
 class Service:

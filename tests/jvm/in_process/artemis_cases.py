@@ -9,7 +9,7 @@ import jpype
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Message, ResourceAllocationError, Worker, WorkerOptions, connect
-from jmsclient.trigger.execution import send_queue
+from jmsclient.trigger.sending import send_queue
 from jmsclient_jvm.profiles.activemq import ArtemisProfile
 from jmsclient_jvm.profiles.base import FULL_PREFETCH
 from tests.acceptance import network

@@ -17,7 +17,7 @@ from jmsclient import (
     aio,
     connect,
 )
-from jmsclient.trigger.execution import send_queue
+from jmsclient.trigger.sending import send_queue
 from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 

@@ -7,9 +7,9 @@ import pytest
 
 from jmsclient import Delivery, Worker, connect, errors
 from jmsclient.errors import SendError
-from jmsclient.trigger.execution.publisher import Publisher
-from jmsclient.trigger.execution.send_queue import SendMode
 from jmsclient.trigger.pipeline import parked
+from jmsclient.trigger.sending.publisher import Publisher
+from jmsclient.trigger.sending.send_queue import SendMode
 from tests.support.trigger.publishing import (
     FULL,
     unconfirmed,

@@ -23,8 +23,8 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
-from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION
 from jmsclient.trigger.pipeline import parked
+from jmsclient.trigger.sending.dead_letters import ORIGINAL_DESTINATION
 from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 

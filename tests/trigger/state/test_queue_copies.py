@@ -10,7 +10,7 @@ from jmsclient.message import PlainContent
 from jmsclient.message.dead_letter import FIRST_QUEUE, TRIGGER
 from jmsclient.message.envelope import EnvelopeContent
 from jmsclient.message.wildcards import names_several
-from jmsclient.trigger.execution.dead_letters import dead_letter_id
+from jmsclient.trigger.sending.dead_letters import dead_letter_id
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-32")

@@ -15,7 +15,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.transport.capabilities import DUPLICATE_ID
-from jmsclient.trigger.execution.send_queue import SendMode, SendQueue
+from jmsclient.trigger.sending.send_queue import SendMode, SendQueue
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, SendInDoubtError, SendWithdrawnError
 from tests.support.fake_jms_sends import line
 
@@ -64,7 +64,7 @@ def send_calls(calls, faults=(), attempts=None, room=100):
 
 @pytest.fixture(autouse=True)
 def give_up_soon(monkeypatch):
-    monkeypatch.setattr("jmsclient.trigger.execution.send_queue.REFUSAL_TIMEOUT", 5.0)
+    monkeypatch.setattr("jmsclient.trigger.sending.send_queue.REFUSAL_TIMEOUT", 5.0)
 
 
 @pytest.mark.parametrize(
@@ -167,7 +167,7 @@ def test_call_that_is_withdrawn_during_its_attempt_ends_once(force, fault, resul
 
 
 def test_failing_send_in_a_history_transaction_fails_its_whole_batch(monkeypatch):
-    monkeypatch.setattr("jmsclient.trigger.execution.send_queue.REFUSAL_TIMEOUT", 0.0)
+    monkeypatch.setattr("jmsclient.trigger.sending.send_queue.REFUSAL_TIMEOUT", 0.0)
     arrived, threads = [], SimpleQueue()
 
     def send(destination, contents, deadline, terms):

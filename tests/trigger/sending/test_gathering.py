@@ -13,9 +13,9 @@ import pytest
 
 from jmsclient import Delivery, Worker, connect, errors
 from jmsclient.testing import ManualClock
-from jmsclient.trigger.execution import publisher
-from jmsclient.trigger.execution.gathering import MAX_WAIT, Gathering
-from jmsclient.trigger.execution.send_queue import SendQueue
+from jmsclient.trigger.sending import publisher
+from jmsclient.trigger.sending.gathering import MAX_WAIT, Gathering
+from jmsclient.trigger.sending.send_queue import SendQueue
 from tests.support.waiting import wait_until
 
 BATCH_TIME = 0.02

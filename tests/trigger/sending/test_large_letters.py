@@ -162,7 +162,7 @@ def test_deliveries_share_their_counts_although_their_ids_differ():
 
 
 def test_stop_ends_an_attempt(start, backend, tick_until, monkeypatch):
-    monkeypatch.setattr("jmsclient.trigger.execution.large_letters.SEND_TIMEOUT", 10_000)
+    monkeypatch.setattr("jmsclient.trigger.sending.large_letters.SEND_TIMEOUT", 10_000)
     start(None)
     backend.hold_confirmations()
     tick_until(lambda: "own" in backend.losses)

@@ -23,7 +23,7 @@ from jmsclient.history.entries import Command, Complete, Release, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
-from jmsclient.trigger.execution.dead_letters import CAPACITY_TIMEOUT, DeadLetterSender
+from jmsclient.trigger.sending.dead_letters import CAPACITY_TIMEOUT, DeadLetterSender
 from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 

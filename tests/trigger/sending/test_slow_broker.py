@@ -73,7 +73,7 @@ def test_send_waits_only_briefly_for_room_unless_the_last_attempt_timed_out(back
         return send(sender, messages, **limits)
 
     monkeypatch.setattr(ScriptedSender, "send", failing_send)
-    monkeypatch.setattr("jmsclient.trigger.execution.send_queue.next_delay", lambda *_: 0.0)
+    monkeypatch.setattr("jmsclient.trigger.sending.send_queue.next_delay", lambda *_: 0.0)
     backend.deliver("orders", "tea")
     with with_manual_clock(forwarding(backend, [])):
         wait_until(lambda: backend.settlements)

@@ -30,8 +30,10 @@ from jmsclient.transport.brokers.frame_limit import is_large
 from jmsclient.transport.brokers.replies import concerns_temporary, dropping_late_replies, reply_destination
 from jmsclient.transport.contract import NotAQueueError, Sender
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.large_letters import LargeLetterSender
-from jmsclient.trigger.execution.send_queue import (
+from jmsclient.trigger.execution.transaction import RolledBackError
+from jmsclient.trigger.execution.uuid_check import UuidCheck
+from jmsclient.trigger.sending.large_letters import LargeLetterSender
+from jmsclient.trigger.sending.send_queue import (
     ATTEMPT_TIMEOUT,
     FIRST_RETRY_DELAY,
     MAX_RETRY_DELAY,
@@ -39,9 +41,7 @@ from jmsclient.trigger.execution.send_queue import (
     SendQueue,
     SendTerms,
 )
-from jmsclient.trigger.execution.send_watch import SendWatch
-from jmsclient.trigger.execution.transaction import RolledBackError
-from jmsclient.trigger.execution.uuid_check import UuidCheck
+from jmsclient.trigger.sending.send_watch import SendWatch
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
 from jmsclient.trigger.state.oversized_letters import LargeLetter
 from jmsclient.trigger.state.publication import OutgoingMessage, Publication, PublicationPart, by_destination

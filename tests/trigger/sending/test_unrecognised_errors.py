@@ -4,8 +4,8 @@ import pytest
 
 from jmsclient import Delivery, Message, Session, Worker, errors
 from jmsclient.jms.sending.send_errors import is_rollback_by_broker
-from jmsclient.trigger.execution import publisher, send_queue, send_watch
 from jmsclient.trigger.policies import failures
+from jmsclient.trigger.sending import publisher, send_queue, send_watch
 from tests.support.trigger.publishing import FULL, Q, raising
 from tests.support.waiting import wait_until
 

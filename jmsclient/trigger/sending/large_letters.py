@@ -14,7 +14,7 @@ from jmsclient.jms.sending.shared_sessions import SEND_TIMEOUT, SharedSessions
 from jmsclient.message import PlainContent
 from jmsclient.transport.brokers.frame_limit import frame_limit_hint, is_connection_loss
 from jmsclient.transport.contract import Sender
-from jmsclient.trigger.execution.send_watch import SendWatch
+from jmsclient.trigger.sending.send_watch import SendWatch
 from jmsclient.trigger.state.oversized_letters import LargeLetter
 
 

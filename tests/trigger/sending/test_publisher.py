@@ -19,7 +19,7 @@ from jmsclient.testing.scripted.session import ScriptedSession
 from jmsclient.testing.scripted.transport import ScriptedTransport
 from jmsclient.transport.brokers.replies import note_temporary
 from jmsclient.transport.endpoint import Peer
-from jmsclient.trigger.execution import send_queue
+from jmsclient.trigger.sending import send_queue
 from tests.support.trigger.publishing import (
     FULL,
     Q,

@@ -28,7 +28,7 @@ from jmsclient.transport.brokers.replies import TEMPORARY_REFUSAL_TIMEOUT, conce
 from jmsclient.transport.capabilities import DUPLICATE_ID
 from jmsclient.transport.openings import SessionLimitError
 from jmsclient.transport.sender import KeepsWaiting, UnsafeRepeatError
-from jmsclient.trigger.execution.gathering import Gathering
+from jmsclient.trigger.sending.gathering import Gathering
 from jmsclient.trigger.state.publication import (
     OutgoingMessage,
     Publication,

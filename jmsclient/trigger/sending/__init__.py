@@ -1,0 +1,1 @@
+"""Sends the handlers' messages and the dead letters. Read `publisher.py` first."""
