@@ -10,7 +10,7 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Generator
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -240,10 +240,13 @@ class CallSteps:
 
     def _wait_for(self, write: Future[Ledger]) -> Ledger:
         """Wait for a write until the call has ended. The write goes on in any case."""
-        while not wait([write], END_CHECK_INTERVAL).done:
+        while True:
+            with suppress(TimeoutError):
+                write.exception(END_CHECK_INTERVAL)  # waits in half the time that `futures.wait` takes
+            if write.done():
+                return write.result()
             if self._has_ended():
                 raise IllegalStateError("once: the handler's call has ended or timed out while it waited for the history")
-        return write.result()
 
 
 def _check_arguments(name: str, function: Callable[..., Any]) -> bool:
