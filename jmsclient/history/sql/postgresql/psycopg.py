@@ -17,7 +17,7 @@ from psycopg import pq, sql
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import ConfigurationError, HistorySetupError, IllegalStateError
-from jmsclient.history.failures import sqlstate
+from jmsclient.history.failures import is_constraint_refusal, sqlstate
 from jmsclient.history.sql.drivers import (
     RELEASE_SAVEPOINT,
     ROLL_BACK_TO_SAVEPOINT,
@@ -93,10 +93,10 @@ class PsycopgDriver(PostgresqlDriver):
         except psycopg.Error as error:
             # After an error of the COMMIT itself, no transaction is open.
             is_open = self.raw.pgconn.transaction_status == IN_FAILED_TRANSACTION
-            if not is_open:
+            if not is_open and is_constraint_refusal(error):
                 with history_errors(self, at_handlers_commit=True):
                     raise
-            if not (sqlstate(error) == _INVALID_TEXT_SQLSTATE or self._was_deallocated(error)):
+            if not (is_open and (sqlstate(error) == _INVALID_TEXT_SQLSTATE or self._was_deallocated(error))):
                 raise
             self._send([ROLL_BACK_TO_SAVEPOINT])
             return False
