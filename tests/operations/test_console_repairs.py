@@ -16,6 +16,19 @@ def shop(open_shop, artemis_url, redis_url):
     return open_shop(artemis_url, queue=queue, error_destination=f"{queue}.errors", history=redis_url, lease=300)
 
 
+def own_groups(shop, count):
+    """Wait for `count` dead letters of the shop, and return their groups. Other tests leave theirs on the broker's DLQ."""
+
+    def own(reasons):
+        return [group for group in reasons["items"] if group["owner"] == "own"]
+
+    def complete():
+        return shop.poll("reasons", lambda reasons: reasons["complete"], more="")
+
+    shop.poll("reasons", lambda _: sum(group["count"] for group in own(complete())) == count)
+    return own(complete())
+
+
 def press(within, name):
     within.get_by_role("button", name=name, exact=True).first.click()
 
@@ -26,25 +39,26 @@ def press_and_confirm(page, name, answer):
 
 
 def test_search_opens_only_the_answer_which_is_then_retried(shop, visit):
-    shop.send("218", fails="key")
-    shop.reasons(1)
+    key = uuid4().hex
+    shop.send(f"2{key}", fails="key")
+    own_groups(shop, 1)
     page = visit(shop.address)
-    page.goto(f"{shop.address}#/find/18")
-    wait_for_text(page.locator(".left"), "No message of this service was found under the id “18”.")
+    page.goto(f"{shop.address}#/find/{key}")
+    wait_for_text(page.locator(".left"), f"No message of this service was found under the id “{key}”.")
     wait_for_text(page.locator(".rows"), "Dead letter in book, partial match")
     wait_for_text(page.locator(".right"), "Choose a message.")
-    page.goto(f"{shop.address}#/find/218")
+    page.goto(f"{shop.address}#/find/2{key}")
     shop.bug_fixed = True
     press(page, "Retry")
     wait_for_text(page.locator(".state"), "Completed")
-    assert shop.booked == ["218"]
+    assert shop.booked == [f"2{key}"]
 
 
 def test_each_error_text_is_retried_or_dropped_by_itself(shop, visit):
     shop.send("a-1", "a-2", fails="no stock")
     shop.send("b-1", fails="no stock left")
     shop.send("c-1", fails="no address")
-    shop.reasons(4)
+    own_groups(shop, 4)
     shop.bug_fixed = True
     page = visit(shop.address)
     page.goto(f"{shop.address}#/dead-letters")
@@ -54,7 +68,7 @@ def test_each_error_text_is_retried_or_dropped_by_itself(shop, visit):
     page.get_by_label("Filter by error text").select_option(label="no address (1)")
     press_and_confirm(page, "Drop all 1", "Drop")
     wait_for_text(page.locator(".right .rows"), "dropped")
-    assert [group["texts"] for group in shop.reasons(1)] == [[["no stock left", 1]]]
+    assert [group["texts"] for group in own_groups(shop, 1)] == [[["no stock left", 1]]]
 
 
 @pytest.mark.usefixtures("every_run_is_long")
