@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Connection, MessageConsumer
-from jmsclient.jms.receiving.browser_core import FIRST_PAGE_SIZE, MAX_PAGE_SIZE
+from jmsclient.jms.receiving.browser_core import FIRST_PAGE_SIZE, MAX_PAGE_SIZE, PAGE_GROWTH
 from jmsclient_amqp.engine.connection import INCOMING_WINDOW
 from jmsclient_amqp.primitives import NULL, binary, described, text, uint
 from tests.support.amqp.peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversation, Frame, Link, Peer
@@ -117,7 +117,8 @@ def test_consumer_buffer_stays_bounded_under_flood(peer: Peer, taken: bool, size
         assert max(flood.burst_sizes) <= MAX_IN_FLIGHT_BYTES + max(sizes)
 
 
-SMALL_PAGES = [100] * (FIRST_PAGE_SIZE + 2 * MAX_PAGE_SIZE)
+FIRST_TWO_PAGES = FIRST_PAGE_SIZE * (1 + PAGE_GROWTH)
+SMALL_PAGES = [100] * (FIRST_TWO_PAGES + 2 * MAX_PAGE_SIZE)
 
 
 def peak_page_bytes(browser: jmsclient.QueueBrowser, count: int) -> int:
@@ -195,7 +196,7 @@ def test_browser_page_stays_bounded_when_message_size_grows(connection: Connecti
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"
     session = connection.create_session()
     producer = session.create_producer(queue, persistent=False)
-    small = FIRST_PAGE_SIZE + MAX_PAGE_SIZE
+    small = FIRST_TWO_PAGES + MAX_PAGE_SIZE
     bodies = [f"{number}:" for number in range(small)]
     bodies += [f"{number}:" + "x" * MIB for number in range(small, small + 70)]
     bodies += [f"{number}:" for number in range(small + 70, 400)]

@@ -269,7 +269,7 @@ def test_browsing_raises_before_connection_loss_is_reported(monkeypatch: pytest.
 
 @pytest.mark.rule("RA-7")
 @pytest.mark.parametrize(
-    ("default", "flag", "stale"), [("no", "NO", 0), ("disabled", "YES", 0), ("no", "AS_DEST", 4), ("no", "YES", 4)]
+    ("default", "flag", "stale"), [("no", "NO", 0), ("disabled", "YES", 0), ("no", "AS_DEST", 3), ("no", "YES", 3)]
 )
 def test_browser_shows_consumed_messages_only_if_it_may_read_ahead(default: str, flag: str, stale: int) -> None:
     with connect("embedded:browse-flag?private=yes") as connection:
@@ -277,7 +277,7 @@ def test_browser_shows_consumed_messages_only_if_it_may_read_ahead(default: str,
         session = connection.create_session()
         session.create_producer("prices").send_many(["0", "1", "2", "3", "4"])
         messages = iter(session.create_browser(f"prices?readAheadAllowed={flag}"))
-        next(messages)
+        assert [next(messages).text for _ in range(2)] == ["0", "1"]
         consumer = session.create_consumer("prices")
         assert all(consumer.receive(30) for _ in range(5))
         assert len(list(messages)) == stale

@@ -22,8 +22,10 @@ from jmsclient.message import Message
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import RELEASE, Arrival, Receiver, ReceiverSpec
 
-FIRST_PAGE_SIZE = 10
+FIRST_PAGE_SIZE = 1
 """The number of messages in the first page, when their size is still unknown."""
+PAGE_GROWTH = 10
+"""The factor by which a page may exceed the one before it, because a few messages say little about the size of the others."""
 MAX_PAGE_SIZE = 100
 MAX_PAGE_BYTES = 8 << 20
 """The byte limit of a page (RA-9). A page always holds at least one message.
@@ -141,7 +143,7 @@ class BrowserCursor(Iterator[Message]):
         self._page = page
         self._receiver = receiver
         self._max_page_size = max_page_size
-        self._page_size = min(FIRST_PAGE_SIZE, max_page_size)
+        self._page_size = FIRST_PAGE_SIZE
         self._closed = False
 
     def __next__(self) -> Message:
@@ -183,7 +185,7 @@ class BrowserCursor(Iterator[Message]):
         if self._page.error is not None:
             raise self._page.error
         largest = max((arrival.size for arrival in self._page.arrivals.copy()), default=0)
-        self._page_size = max(1, min(self._max_page_size, MAX_PAGE_BYTES // max(largest, 1)))
+        self._page_size = max(1, min(self._max_page_size, PAGE_GROWTH * self._page_size, MAX_PAGE_BYTES // max(largest, 1)))
 
     def end(self) -> None:
         """Close the receiver. Idempotent."""
