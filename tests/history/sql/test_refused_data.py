@@ -87,7 +87,10 @@ def refuse(database, table, when, code="P0001", condition="true"):
 
 @pytest.mark.parametrize("encoding", ["UTF8"])
 @pytest.mark.parametrize("sends", [False, True], ids=["one round trip", "separate commit"])
-@pytest.mark.parametrize(("code", "is_refusal"), [("P0001", True), ("LG001", True), ("53100", False), ("40001", False)])
+@pytest.mark.parametrize(
+    ("code", "is_refusal"),
+    [("P0001", True), ("LG001", True), ("38000", True), ("3F000", False), ("53100", False), ("40001", False)],
+)
 def test_constraint_trigger_at_a_handlers_commit_refuses_its_data(database, sends, code, is_refusal):
     with psycopg.connect(database) as admin:
         admin.execute("CREATE TABLE orders (number TEXT)")
