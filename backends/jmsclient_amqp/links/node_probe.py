@@ -30,7 +30,7 @@ class NodeProbe:
         self._destination = Topic(name) if role == "subscribe" else Queue(name)
         self._subject = f"the check of {display_name(self._destination)}"
         self._answer: SignalSafeFuture[str] = SignalSafeFuture(context.clock)
-        context.loop.post(self._attach)
+        context.loop.post(self._attach, self._answer)  # a loop that ends before the attach fails this argument
         if context.dead:
             self._answer.fail(context.lost_error())
 

@@ -1,5 +1,7 @@
 """Tests that a name or header which can never work is refused for good, and that the connection survives."""
 
+import threading
+
 import pytest
 
 from jmsclient import Queue, Topic
@@ -13,7 +15,7 @@ from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 from jmsclient_amqp.primitives import described, encode_list, symbol, text, uint
 from tests.support.amqp.peer import ATTACH, CLOSE, DISPOSITION, TRANSFER, TRUE
 from tests.support.amqp.transport import QUEUE
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT, wait_until
 
 LONG = "n" * 70_000
 
@@ -68,6 +70,21 @@ def test_probe_of_a_name_beyond_the_frame_size_reports_a_refusal(peer, connect):
     probe = NodeProbe(client.session._context, client.session, "send", LONG)
     assert "frame-size-too-small" in probe.refusal(client.deadline())
     assert peer.last.frames_of(ATTACH) == []
+
+
+def test_probe_fails_if_the_connection_ends_before_its_attach(peer, connect):
+    client = connect(peer.url)
+    context, has_probe = client.session._context, threading.Event()
+
+    def end_connection(*_):
+        has_probe.wait(TIMEOUT)
+        raise ConnectionLostError("the broker has closed it")
+
+    context.loop.post(end_connection)
+    probe = NodeProbe(context, client.session, "browse", "orders")
+    has_probe.set()
+    with pytest.raises(ConnectionLostError, match="the broker has closed it"):
+        probe.refusal(client.deadline())
 
 
 @pytest.mark.parametrize(("size", "error"), [(100, InvalidDestinationError), (40_000, ConnectionLostError)])
