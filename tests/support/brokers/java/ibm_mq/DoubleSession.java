@@ -219,14 +219,14 @@ public class DoubleSession {
     /** A consumer or browser. */
     private class Consumer {
         private final MQDestination source;
-        private final Deque<IbmMqDouble.Stored> messages;
+        private final NavigableSet<IbmMqDouble.Stored> messages;
         private final BooleanExpression selector;
         private volatile boolean isStopped;
         private Thread dispatcher;
 
         Consumer(MQDestination source, String selector) throws JMSException {
             this.source = source;
-            messages = source instanceof Queue ? IbmMqDouble.queue(name(source)) : new ConcurrentLinkedDeque<>();
+            messages = source instanceof Queue ? IbmMqDouble.queue(name(source)) : new ConcurrentSkipListSet<>();
             try {
                 this.selector = selector == null ? null : SelectorParser.parse(reworded(selector));
             } catch (FilterException error) {
@@ -239,7 +239,8 @@ public class DoubleSession {
         public Message receive(long milliseconds) throws JMSException, InterruptedException {
             boolean isLate = IbmMqDouble.gets.incrementAndGet() % 2 == 0 && milliseconds <= IbmMqDouble.transitTime.get();
             if (isLate && milliseconds > 0 && messages.size() > 1) {
-                List.of(messages.poll(), messages.poll()).forEach(messages::addFirst);
+                IbmMqDouble.Stored first = messages.pollFirst(), second = messages.pollFirst();
+                messages.addAll(List.of(second.inPlaceOf(first), first.inPlaceOf(second)));
                 return null;
             }
             long end = System.nanoTime() + milliseconds * 1_000_000;
@@ -298,7 +299,7 @@ public class DoubleSession {
 
         private void backOut(IbmMqDouble.Stored stored) {
             stored.md().setBackoutCount(stored.md().getBackoutCount() + 1);
-            messages.addFirst(stored);
+            messages.add(stored);
         }
 
         private boolean selects(IbmMqDouble.Stored stored) throws JMSException {

@@ -5,6 +5,7 @@ import com.ibm.mq.jms.MQDestination;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import javax.jms.*;
 
 /**
@@ -15,8 +16,17 @@ import javax.jms.*;
  * priority order. Tests set the switches and read the counters through JPype. Faults fails a chosen call.
  */
 public class IbmMqDouble extends MQConnectionFactory {
-    /** A message as the queue manager holds it. */
-    public record Stored(MQMD md, byte[] data) {}
+    /** A message as the queue manager holds it. It keeps its place in the queue when it is backed out. */
+    public record Stored(MQMD md, byte[] data, long place) implements Comparable<Stored> {
+        private static final AtomicLong places = new AtomicLong();
+
+        Stored(MQMD md, byte[] data) { this(md, data, places.incrementAndGet()); }
+
+        Stored inPlaceOf(Stored other) { return new Stored(md, data, other.place); }
+
+        @Override
+        public int compareTo(Stored other) { return Long.compare(place, other.place); }
+    }
 
     /**
      * Queues that cannot be opened (2085). All others exist, except on the queue manager UNKNOWN (2087). Those whose names start with
@@ -53,7 +63,7 @@ public class IbmMqDouble extends MQConnectionFactory {
     /** The destination of the last consumer or browser. */
     public static volatile MQDestination lastSource;
 
-    private static final Map<String, Deque<Stored>> queues = new ConcurrentHashMap<>();
+    private static final Map<String, NavigableSet<Stored>> queues = new ConcurrentHashMap<>();
     private static final Set<DoubleConnection> connections = ConcurrentHashMap.newKeySet();
 
     static {
@@ -85,7 +95,7 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     /** Removes and returns the first message, or null. */
     public static Stored get(String queue) {
-        return queue(queue).poll();
+        return queue(queue).pollFirst();
     }
 
     public static int depth(String queue) {
@@ -99,7 +109,7 @@ public class IbmMqDouble extends MQConnectionFactory {
 
     /** Empties the queues and turns the switches off. */
     public static void reset() {
-        queues.values().forEach(Deque::clear);
+        queues.values().forEach(Set::clear);
         List.of(missing, forbidden, getDisabled, putDisabled, noShare).forEach(Set::clear);
         List.of(maxSessions, maxLength, maxHandles).forEach(limit -> limit.set(Integer.MAX_VALUE));
         received.clear();
@@ -109,8 +119,8 @@ public class IbmMqDouble extends MQConnectionFactory {
         peakSessions.set(openSessions.get());
     }
 
-    static Deque<Stored> queue(String name) {
-        return queues.computeIfAbsent(name, absent -> new ConcurrentLinkedDeque<>());
+    static NavigableSet<Stored> queue(String name) {
+        return queues.computeIfAbsent(name, absent -> new ConcurrentSkipListSet<>());
     }
 
     static JMSException failure(int reason, String text) {
