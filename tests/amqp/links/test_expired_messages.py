@@ -117,6 +117,6 @@ def test_browser_skips_expired_messages(url: str, queue: str, skewed_connection:
     if skewed_connection.capabilities.browse:
         send(url, queue)
         browser = iter(skewed_connection.create_session().create_browser(queue))
-        assert next(browser).text == "0"
+        assert [next(browser).text for _ in range(2)] == ["0", "1"]  # the second page has all the others
         clock.jump()
         assert [message.text for message in browser] == ["lasts"]

@@ -43,7 +43,7 @@ public class Classic {
         broker.setAdvisorySupport(false);
         broker.setUseShutdownHook(true);
         broker.getSystemUsage().getStoreUsage().setLimit(256L << 20);
-        broker.getSystemUsage().getTempUsage().setLimit(64L << 20);
+        broker.getSystemUsage().getTempUsage().setLimit(256L << 20);  // Classic drops non-persistent messages if this is full
         broker.getSystemUsage().getJobSchedulerUsage().setLimit(64L << 20);
         broker.getSystemUsage().getMemoryUsage().setLimit(64L << 20);
         SimpleAuthenticationPlugin authentication =
