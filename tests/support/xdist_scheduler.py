@@ -24,6 +24,8 @@ BROKERS = {"RabbitMQ": re.compile("(?i)rabbitmq"), "Broker-J and Classic": re.co
 
 Broker tests mostly wait, so these groups and Artemis run in parallel.
 """
+SWEEPS = "tests/jvm/cuts/"
+"""The folder whose tests are assigned singly, because a full sweep takes many minutes."""
 
 
 class BrokerGroupScheduling(LoadFileScheduling):
@@ -57,6 +59,8 @@ class BrokerGroupScheduling(LoadFileScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         path = nodeid.split("::", 1)[0]
+        if path.startswith(SWEEPS):
+            return nodeid
         if (kind := self._kind_of(path)) != "broker":
             return kind or path
         return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
