@@ -13,7 +13,7 @@ from jmsclient.history import open_history
 
 
 def main(url: str, trigger: str, rounds: str, take_over: str) -> None:
-    with open_history(url) as history:
+    with open_history(url, operation_timeout=30.0) as history:  # on a busy machine, the racers hold a lock for seconds
         history.lookup(trigger, "warm")
         print("ready", flush=True)
         sys.stdin.readline()
