@@ -27,7 +27,7 @@ ROUNDS = 10
 def test_exactly_one_of_fifty_threads_wins_each_claim(shared_url: str, take_over: bool) -> None:
     trigger = uuid4().hex
     start = threading.Barrier(THREADS)
-    with open_history(shared_url) as history, ThreadPoolExecutor(THREADS) as threads:
+    with open_history(shared_url, operation_timeout=30.0) as history, ThreadPoolExecutor(THREADS) as threads:
         if take_over:
             abandon(shared_url, trigger)
 

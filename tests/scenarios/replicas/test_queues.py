@@ -181,15 +181,16 @@ import threading, time
 from jmsclient import TransientError, TriggerOptions, Worker
 from tests.support.waiting import wait_until
 
-runs, failing = [], {"first"}
+runs, failing, pace = [], {"first"}, {}
 
-def start(name, queue=QUEUE, **settings):
+def start(name, queue=QUEUE):
     worker = Worker(URL, history="sqlite:history.db")
 
-    @worker.trigger(queue, name="book", order_by="customer", concurrency=4, on_retry_failure="suspend", **settings)
+    @worker.trigger(queue, name="book", order_by="customer", concurrency=4, on_retry_failure="suspend")
     def book(order: str):
         if name in failing:
             raise TransientError("503")
+        time.sleep(pace.get(name, 0))
         runs.append((name, int(order)))
 
     worker.start()
@@ -246,7 +247,8 @@ def test_java_client(purging_artemis, tmp_path, scene):
 
 HAND_OVER_OF_A_PURGING_QUEUE = """
 failing.clear()
-(old, first), (_, second) = (start(name, "purging." + QUEUE, rate_limit="20/s") for name in ("first", "second"))
+(old, first), (_, second) = (start(name, "purging." + QUEUE) for name in ("first", "second"))
+pace["first"] = 3  # so that it leaves a backlog, however slow the sends are
 assert (first.role, second.role) == ("active", "standby")
 time.sleep(5)  # longer than an idle consumer would last if the trigger did not keep it
 send(range(20), "purging." + QUEUE)
