@@ -1,6 +1,7 @@
 """Tests handlers whose transactions PostgreSQL ends: after a conflict (TR-57), or because they are idle for too long (TR-49)."""
 
 import asyncio
+import time
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
@@ -213,12 +214,15 @@ def test_handler_that_always_outlasts_the_idle_limit_is_dead_lettered(bank, capl
                 session.flush()
 
     def book(name: str, session: Session):
-        bank.wait_for_end(session.scalar(process))
+        backend = session.scalar(process)
+        time.sleep(0.3)  # the whole limit, because the server has started to count before the worker
+        bank.wait_for_end(backend)
         finish(session, name)
 
     async def book_async(name: str, session: AsyncSession):
-        await asyncio.to_thread(bank.wait_for_end, await session.scalar(process))
-        await asyncio.sleep(0.05)  # the server has started to count before the worker
+        backend = await session.scalar(process)
+        await asyncio.sleep(0.3)
+        await asyncio.to_thread(bank.wait_for_end, backend)
         await session.run_sync(finish, name)
 
     monkeypatch.setattr(history_failures, "MAX_RERUNS", 1)
