@@ -1,5 +1,6 @@
 """The `dead-letters` commands keep no body of a message that they only list or pass over."""
 
+import platform
 import subprocess
 import sys
 
@@ -18,6 +19,25 @@ tracemalloc.start()
 assert main(sys.argv[1:]) == 0
 print(tracemalloc.get_traced_memory()[1])
 """
+RESIDENT = """
+import pathlib, re, sys
+from jmsclient.cli.main import main
+assert main(sys.argv[1:]) == 0
+print(re.search(r"VmHWM:\\s+(\\d+) kB", pathlib.Path("/proc/self/status").read_text())[1])
+"""
+
+
+def send_dead_letters(connection, body, count):
+    for number in range(count):
+        record = {ORIGINAL_DESTINATION: "queue:///orders", SERVICE: "default", KEY: f"A-{number}"}
+        connection.send("failed", body, properties=record)
+
+
+def measure(program, words, url):
+    command = [sys.executable, "-c", program, "dead-letters", *words.split(), "--queue", "failed", "--url", url]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return int(result.stdout.split()[-1])
 
 
 @pytest.mark.parametrize("count", [200, 20])
@@ -25,11 +45,14 @@ print(tracemalloc.get_traced_memory()[1])
 def test_memory_does_not_follow_the_queue(tmp_path, words, taken, count):
     body = b"x" * (QUEUE_BYTES // count)
     with connect(url := f"embedded:?store={tmp_path / 'broker.db'}") as connection:
-        for number in range(count):
-            record = {ORIGINAL_DESTINATION: "queue:///orders", SERVICE: "default", KEY: f"A-{number}"}
-            connection.send("failed", body, properties=record)
-        command = [sys.executable, "-c", MEASURED, "dead-letters", *words.split(), "--queue", "failed", "--url", url]
-        result = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert result.returncode == 0, result.stderr
-        assert int(result.stdout.split()[-1]) < QUEUE_BYTES * 0.5
+        send_dead_letters(connection, body, count)
+        assert measure(MEASURED, words, url) < QUEUE_BYTES * 0.5
         assert [message.body for message in connection.create_session().create_browser("failed")] == [body] * (count - taken)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="measures glibc's allocator through /proc")
+def test_retry_of_a_large_text_keeps_no_freed_bodies_resident(tmp_path):
+    with connect(url := f"embedded:?store={tmp_path / 'broker.db'}") as connection:
+        send_dead_letters(connection, "x" * 10_000_000, 30)
+        kilobytes = [measure(RESIDENT, f"retry A-{number}", url) for number in (0, 15, 29)]
+    assert max(kilobytes) * 1024 < 110_000_000
