@@ -130,13 +130,14 @@ def test_waiting_handler_resumes_after_the_pool_has_given_up(shop, pool, firewal
     shop.assert_further_orders_are_booked()
 
 
-@pytest.mark.parametrize(("min_size", "held"), [(SIZE, 1), (0, 0), (1, 1)])
-def test_waiting_handler_resumes_whatever_the_pools_size(shop, pool, firewall, monkeypatch, min_size, held):
+@pytest.mark.parametrize(("min_size", "held", "max_waiting"), [(SIZE, 1, 0), (0, 0, 0), (1, 1, 0), (0, 0, 1), (1, 1, 1)])
+def test_waiting_handler_resumes_whatever_the_pools_size(shop, pool, firewall, monkeypatch, min_size, held, max_waiting):
     monkeypatch.setattr(pools, "RECONNECT_TIMEOUT", 0.1)
     monkeypatch.setattr(pools, "REFILL_INTERVAL", 0.5)
     shop.start(plain)
     pool.resize(min_size, SIZE)
     pool.timeout = 10.0
+    pool.max_waiting = max_waiting
 
     def end_outage():
         wait_until(lambda: pool.get_stats().get("requests_waiting") and pool.get_stats()["pool_size"] == held)
