@@ -128,6 +128,9 @@ def test_other_bytes_are_not_read_as_dict_or_list(body, kind):
         ("一", "utf-16-le"),
         ("山田" + "\u3000" * 8, "utf-16-le"),
         ("0000000017", "utf-16-be"),
+        ("100", "utf-16-be"),
+        ("0" * 40 + "17", "utf-16-be"),
+        ("一" + "\u3000" * 8, "utf-16-le"),
     ],
 )
 def test_utf16_without_a_byte_order_mark_is_read_in_its_order(text, charset):
