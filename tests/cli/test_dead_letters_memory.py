@@ -6,8 +6,10 @@ import sys
 
 import pytest
 
-from jmsclient import connect
+from jmsclient import Queue, connect
 from jmsclient.message.dead_letter import KEY, ORIGINAL_DESTINATION, SERVICE
+from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient_embedded.local.receiver import EmbeddedReceiver
 
 pytestmark = pytest.mark.slow
 QUEUE_BYTES = 100_000_000
@@ -56,3 +58,13 @@ def test_retry_of_a_large_text_keeps_no_freed_bodies_resident(tmp_path):
         send_dead_letters(connection, "x" * 10_000_000, 30)
         kilobytes = [measure(RESIDENT, f"retry A-{number}", url) for number in (0, 15, 29)]
     assert max(kilobytes) * 1024 < 110_000_000
+
+
+def test_search_requests_one_letter_while_their_size_is_unknown(monkeypatch):
+    requests, request = [], EmbeddedReceiver.request
+    monkeypatch.setattr(EmbeddedReceiver, "request", lambda self, count: (requests.append(count), request(self, count)))
+    with connect("embedded:first-request?private=yes") as connection:
+        send_dead_letters(connection, "x", 20)
+        with DeadLetterQueue(connection, Queue("failed")) as letters:
+            assert len(letters.find(lambda _: True, None)) == 20
+    assert requests[0] == 1 < max(requests)

@@ -50,6 +50,12 @@ def test_one_batch_keeps_its_order_however_it_is_decided(history):
     assert ids(history.decided("orders")) == ids(history.scan_parked(decided=True, page_size=5)) == IDS
 
 
+def test_long_listing_keeps_the_order_of_parking(history):
+    names = [str(number) for number in range(250)]
+    park_all(history, names)
+    assert ids(history.in_doubt()) == names
+
+
 def test_poll_passes_running_messages_and_keeps_the_place_of_a_retry(history):
     park_all(history)
     decide_all(history)

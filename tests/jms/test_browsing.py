@@ -25,6 +25,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.transport.reconnect.receiver import ReconnectingReceiver
+from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
@@ -281,3 +282,15 @@ def test_browser_shows_consumed_messages_only_if_it_may_read_ahead(default: str,
         consumer = session.create_consumer("prices")
         assert all(consumer.receive(30) for _ in range(5))
         assert len(list(messages)) == stale
+
+
+@pytest.mark.rule("RA-9")
+def test_pages_grow_in_steps_from_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests: list[int] = []
+    request = EmbeddedReceiver.request
+    monkeypatch.setattr(EmbeddedReceiver, "request", lambda self, count: (requests.append(count), request(self, count)))
+    with connect("embedded:browse-pages?private=yes") as connection:
+        session = connection.create_session()
+        session.create_producer("prices").send_many(["1"] * 20)
+        assert len(list(session.create_browser("prices"))) == 20
+    assert requests[:3] == [1, 10, MAX_PAGE_SIZE]

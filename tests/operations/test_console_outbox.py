@@ -3,6 +3,8 @@
 import json
 import threading
 import time
+from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +12,7 @@ from jmsclient.destination import Queue
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.commands import Complete
 from jmsclient.history.outbox import OutboxQueue
+from jmsclient.operations.console import outbox
 from jmsclient.operations.console.deployment import WorkerDeployment
 from jmsclient.operations.console.outbox import OutboxCounts
 from jmsclient.outbox.records import destination_of, new_content, to_record
@@ -52,6 +55,17 @@ def test_overview_waits_for_the_scan_for_triggers_only_without_workers(open_shop
     finally:
         threading.Timer(0.2, may_end.set).start()
     assert [row["trigger"] for row in counts.rows([])] == ["book"]
+
+
+def test_scan_for_triggers_is_reused_unless_it_has_failed(monkeypatch):
+    monkeypatch.setattr(outbox, "time", Mock(monotonic=Mock(side_effect=count())))  # each scan takes a second
+    store = Mock(triggers=Mock(side_effect=[["old"], HistoryUnavailableError("down"), ["new"]]))
+    stored = outbox._StoredTriggers(store)
+    assert [stored.latest(has_workers=False) for _ in range(2)] == [["old"], ["old"]]
+    stored._query.expire()
+    with pytest.raises(HistoryUnavailableError):
+        stored.latest(has_workers=False)
+    assert stored.latest(has_workers=False) == ["new"]
 
 
 def waiting_destinations(shop):

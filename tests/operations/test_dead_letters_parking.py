@@ -54,6 +54,11 @@ def test_letter_without_an_entry_is_not_confused_with_another_body_under_its_mes
     assert store.lookup_many("billing", [("ID:7", "JMSMessageID")])[0].body_hash == readable_body_hash(tea)
 
 
+def test_letter_without_an_entry_gets_no_hash_under_its_key(store):
+    assert park_for_trigger(store, letter(), "ada") is None
+    assert store.lookup_many("billing", [("7", "key")])[0].body_hash is None
+
+
 @pytest.mark.parametrize("run", ["run", ""])
 def test_only_the_same_letter_can_be_parked_again(store, run):
     assert [park_for_trigger(store, letter(run), "ada") for _ in range(2)] == [None, None]
