@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient import Queue
+from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.receiver import ConsumerPlan
 from jmsclient_jvm.receivers.consumer_rules import closing_occasions
 from jmsclient_jvm.receivers.ledger import SessionLedger
 from jmsclient_jvm.receivers.scheduler import REDELIVERY_TIMEOUT, SessionScheduler
@@ -22,14 +24,13 @@ class Session:
 class Model:
     """Carries out the scheduler's plans on a queue of numbers. `operations` holds those that have started and not ended."""
 
-    def __init__(self, count, *, group_size=1, keeps_order=False, prefetches=False, max_sessions=100):
+    def __init__(self, count, *, group_size=1, keeps_order=False, prefetches=False, max_sessions=100, ties=None):
         self.queue = [(number, 1) for number in range(count)]
         self.ledger = SessionLedger()
         self.ledger.add(Session(), 0.0)
         occasions = closing_occasions(source_outlives_consumers=True, prefetches=prefetches, overfetches=False)
-        self.scheduler = SessionScheduler(
-            self.ledger, occasions, ConsumerTies(ReceiverSpec(destination=Queue("orders"))), 0.1, keeps_order=keeps_order
-        )
+        ties = ties or ConsumerTies(ReceiverSpec(destination=Queue("orders")))
+        self.scheduler = SessionScheduler(self.ledger, occasions, ties, 0.1, keeps_order=keeps_order)
         self.limits = {"group_size": group_size}
         self.max_sessions = max_sessions
         self.now, self.demand, self.commits = 0.0, 0, 0
@@ -126,6 +127,23 @@ def test_backlog_is_received_on_several_sessions_and_an_idle_queue_on_one():
     model.request(0)
     assert model.scheduler.polls == 1
     assert sum(record.session.consumer is not None for record in model.ledger.records) == 1
+
+
+@pytest.mark.rule("TR-71.4")
+@pytest.mark.parametrize(
+    ("properties", "ordered", "polls"), [({"JMSXGroupID": "a"}, True, 1), ({"JMSXGroupID": "a"}, False, 8), ({}, True, 8)]
+)
+def test_group_that_the_broker_does_not_assign_ends_parallel_polls(properties, ordered, polls):
+    ties = ConsumerTies(ReceiverSpec(destination=Queue("orders"), concurrency=8, consumers=ConsumerPlan(ordered=ordered)))
+    model = Model(200, ties=ties)
+    model.request(8)
+    ties.received(PlainContent(kind=MessageKind.TEXT, body="", properties=properties), model.now)
+    for _ in range(2):
+        model.settle(model.unsettled)
+        model.request(8)
+    model.settle(model.unsettled)
+    model.request(8, steps=1)
+    assert model.scheduler.polls == polls
 
 
 def test_empty_poll_frees_the_messages_that_are_reserved_for_busy_consumers():

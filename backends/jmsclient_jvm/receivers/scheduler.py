@@ -77,6 +77,7 @@ class SessionScheduler(Generic[S]):
         ties: When a consumer must stay open instead.
         poll_interval: The seconds that an empty poll takes.
         keeps_order: Whether only one session may receive at a time, and none while a message is on its way back to the broker.
+            `ConsumerTies.has_unassigned_groups` turns this on too.
     """
 
     def __init__(
@@ -384,6 +385,9 @@ class SessionScheduler(Generic[S]):
         """Record the end of a poll, with its messages. `timed_out` is whether a message may have arrived just at a timeout."""
         poll = record.poll
         assert poll is not None
+        if self._ties.has_unassigned_groups and not self._keeps_order:
+            self._keeps_order = True
+            self.slow_down()
         oldest_started_at = min([other.poll.started_at for other in self._ledger.records if other.poll])
         record.poll = None
         record.is_busy = False
@@ -432,7 +436,7 @@ class SessionScheduler(Generic[S]):
                 self._close_consumer(record, Occasion.NEGLECT)
 
     def slow_down(self) -> None:
-        """Go back to one poll at a time, because a poll has failed."""
+        """Go back to one poll at a time."""
         self._max_polls = 1
         self._reused = 0
 

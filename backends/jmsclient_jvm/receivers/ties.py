@@ -93,6 +93,9 @@ class ConsumerTies:
         self.grouping = Grouping.WATCHED if reserves_groups and self.plan.groups != "ignored" else Grouping.IGNORED
         self.access = SourceAccess.UNKNOWN if self.grouping is Grouping.WATCHED and not holds_back else SourceAccess.OPEN
         self.is_suspended = False
+        self.has_unassigned_groups = False
+        """Whether groups have arrived that the broker gives to any consumer. Parallel receives could swap their messages."""
+        self._watches_unassigned_groups = not reserves_groups and self.plan.ordered and spec.concurrency > 1
         self._spec = spec
         self._reserves_groups = reserves_groups
         self._holds_back = holds_back
@@ -230,6 +233,8 @@ class ConsumerTies:
     def received(self, content: Content, now: float) -> None:
         """Record a message, before anything is decided about its consumer."""
         self._received_at = now
+        if self._watches_unassigned_groups and content.has_property(GROUP_ID):
+            self.has_unassigned_groups = True
         if self._reserves_groups and self.grouping not in _TIED_GROUPS and content.properties().get(GROUP_ID) is not None:
             if self.grouping is Grouping.WATCHED:
                 self._keep_for_groups(now)

@@ -60,14 +60,14 @@ def groups_keep_their_order_with_an_order_key(stage):
 
 @scene
 def groups_keep_their_order_in_one_worker(stage):
-    runs, events = [], [f"a{number}" for number in range(10)]
+    runs, events = [], [f"a{number}" for number in range(60)]
 
     def apply(event: str):
         time.sleep(SEVERAL_POLLS * (event == "a0"))
         runs.append(event)
 
     send_groups(stage, events)
-    with stage.worker(apply, concurrency=3):
+    with stage.worker(apply, concurrency=8):
         wait_for_runs(runs, len(events))
     expect("runs", runs, events)
 

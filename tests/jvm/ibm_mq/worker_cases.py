@@ -144,3 +144,20 @@ def test_flush_does_not_wait_for_the_poll_after_a_commit(manager):
         session.flush(time.monotonic() + TIMEOUT)
         manager.breakConnections()  # ends the poll, and would return an uncommitted message
     assert manager.depth("QUIET") == 0
+
+
+@pytest.mark.rule("TR-71.4")
+@pytest.mark.parametrize(("flags", "has_history"), [("", False), ("", True), ("?readAheadAllowed=YES", False)])
+def test_concurrent_trigger_keeps_the_order_of_groups_that_the_broker_does_not_assign(session, tmp_path, flags, has_history):
+    events, runs = [f"{customer}{number}" for number in range(150) for customer in "ab"], []
+    worker = Worker(URL, history=f"sqlite:{tmp_path / 'history.db'}" if has_history else None)
+
+    @worker.trigger(f"queue:///ORDERS{flags}", concurrency=8)
+    def apply(event: str):
+        runs.append(event)
+
+    producer = session.create_producer("ORDERS", persistent=not flags)
+    producer.send_many(Message(event, properties={"JMSXGroupID": event[0]}) for event in events)
+    with worker:
+        wait_until(lambda: len(runs) == len(events))
+    assert sorted(runs, key=lambda event: event[0]) == sorted(events, key=lambda event: event[0])
