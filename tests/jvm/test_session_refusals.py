@@ -22,4 +22,4 @@ def test_session_refusal_cases_pass(kind, tmp_path, tmp_path_factory):
 def test_unnamed_refusal_cases_pass(tmp_path, tmp_path_factory):
     cases = Path(__file__).with_name("in_process") / "unnamed_refusal_cases.py"
     with contextmanager(started)(ClassicOpenWire, tmp_path_factory) as broker, Deployment(broker.url, tmp_path) as shop:
-        assert "15 passed" in shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)
+        assert "16 passed" in shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)

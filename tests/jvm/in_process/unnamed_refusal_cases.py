@@ -4,6 +4,7 @@ import math
 import os
 import threading
 from contextlib import contextmanager, nullcontext
+from itertools import cycle
 from types import SimpleNamespace
 
 import jpype
@@ -152,6 +153,22 @@ def test_failure_of_every_kind_of_session_teaches_nothing(monkeypatch):
     monkeypatch.setattr(JvmContext, "create_session", fail_twice)
     with pytest.raises(ConnectionLostError):
         connect(URL)
+
+
+def test_browser_does_not_take_a_pause_for_the_end(monkeypatch):
+    def open_with_pauses(receiver):
+        open_browser(receiver)
+        messages, answers = receiver._messages, cycle([False, True])
+        receiver._messages = SimpleNamespace(
+            hasMoreElements=lambda: next(answers) and messages.hasMoreElements(), nextElement=messages.nextElement
+        )
+
+    open_browser = BrowsingReceiver.open
+    monkeypatch.setattr(BrowsingReceiver, "open", open_with_pauses)
+    with connect(URL) as connection:
+        session = connection.create_session()
+        session.create_producer("paused").send_many(["1", "2", "3"])
+        assert [message.text for message in session.create_browser("paused")] == ["1", "2", "3"]
 
 
 def test_browser_does_not_take_an_unreported_loss_for_the_end(monkeypatch):
