@@ -21,6 +21,15 @@ class Session:
         self.messages = []
 
 
+def concurrent_ties(*, concurrency=8, ordered=True, reserves_groups=False):
+    spec = ReceiverSpec(destination=Queue("orders"), concurrency=concurrency, consumers=ConsumerPlan(ordered=ordered))
+    return ConsumerTies(spec, reserves_groups=reserves_groups)
+
+
+def text_with(properties):
+    return PlainContent(kind=MessageKind.TEXT, body="", properties=properties)
+
+
 class Model:
     """Carries out the scheduler's plans on a queue of numbers. `operations` holds those that have started and not ended."""
 
@@ -134,16 +143,40 @@ def test_backlog_is_received_on_several_sessions_and_an_idle_queue_on_one():
     ("properties", "ordered", "polls"), [({"JMSXGroupID": "a"}, True, 1), ({"JMSXGroupID": "a"}, False, 8), ({}, True, 8)]
 )
 def test_group_that_the_broker_does_not_assign_ends_parallel_polls(properties, ordered, polls):
-    ties = ConsumerTies(ReceiverSpec(destination=Queue("orders"), concurrency=8, consumers=ConsumerPlan(ordered=ordered)))
+    ties = concurrent_ties(ordered=ordered)
     model = Model(200, ties=ties)
-    model.request(8)
-    ties.received(PlainContent(kind=MessageKind.TEXT, body="", properties=properties), model.now)
     for _ in range(2):
-        model.settle(model.unsettled)
         model.request(8)
+        model.settle(model.unsettled)
+        model.request(0)
+    ties.received(text_with(properties), model.now)  # between polls, as when read ahead has fetched on one consumer
+    for _ in range(2):
+        model.request(8, steps=1)
+        assert model.scheduler.polls == polls
+        model.request(0)
+        model.settle(model.unsettled)
+
+
+@pytest.mark.rule("TR-71.4")
+def test_only_one_session_goes_on_filling_its_batch_after_an_unassigned_group():
+    ties = concurrent_ties()
+    model = Model(400, group_size=10, ties=ties)
+    model.request(80)
     model.settle(model.unsettled)
-    model.request(8, steps=1)
-    assert model.scheduler.polls == polls
+    model.request(80, steps=1)
+    assert model.scheduler.polls > 1
+    ties.received(text_with({"JMSXGroupID": "a"}), model.now)
+    for _ in range(len(model.operations)):
+        model.queue = model.queue[:1] or [(400 + len(model.unsettled), 1)]  # so that each poll leaves room in its batch
+        model.step()
+    assert model.scheduler.polls == 1
+
+
+@pytest.mark.parametrize(("reserves_groups", "is_unassigned"), [(False, True), (True, False)])
+def test_group_is_unassigned_unless_the_broker_ties_it_to_a_consumer(reserves_groups, is_unassigned):
+    ties = concurrent_ties(concurrency=2, reserves_groups=reserves_groups)
+    ties.received(text_with({"JMSXGroupID": "a"}), 0.0)
+    assert ties.has_unassigned_groups is is_unassigned
 
 
 def test_empty_poll_frees_the_messages_that_are_reserved_for_busy_consumers():

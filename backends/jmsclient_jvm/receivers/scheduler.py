@@ -133,6 +133,9 @@ class SessionScheduler(Generic[S]):
             max_in_use: The number of sessions in use at which no further session starts to poll.
             can_grow: Whether another session may be opened.
         """
+        if self._ties.has_unassigned_groups and not self._keeps_order:
+            self._keeps_order = True
+            self.slow_down()
         draft: _PlanDraft[S] = _PlanDraft(
             Plan(), demand=demand, now=now, group_size=group_size, max_in_use=max_in_use, keeps_consumers=self._ties.keeps_consumers
         )
@@ -198,6 +201,8 @@ class SessionScheduler(Generic[S]):
 
     def _polls_again(self, draft: _PlanDraft[S], record: SessionRecord[S]) -> bool:
         if record.must_close or draft.demand <= self.promised:
+            return False
+        if self._keeps_order and self.polls:
             return False
         if draft.keeps_consumers and self._in_use >= draft.max_in_use:
             return False
@@ -385,9 +390,6 @@ class SessionScheduler(Generic[S]):
         """Record the end of a poll, with its messages. `timed_out` is whether a message may have arrived just at a timeout."""
         poll = record.poll
         assert poll is not None
-        if self._ties.has_unassigned_groups and not self._keeps_order:
-            self._keeps_order = True
-            self.slow_down()
         oldest_started_at = min([other.poll.started_at for other in self._ledger.records if other.poll])
         record.poll = None
         record.is_busy = False

@@ -233,13 +233,17 @@ class ConsumerTies:
     def received(self, content: Content, now: float) -> None:
         """Record a message, before anything is decided about its consumer."""
         self._received_at = now
-        if self._watches_unassigned_groups and content.has_property(GROUP_ID):
-            self.has_unassigned_groups = True
+        self.notice_unassigned_group(content)
         if self._reserves_groups and self.grouping not in _TIED_GROUPS and content.properties().get(GROUP_ID) is not None:
             if self.grouping is Grouping.WATCHED:
                 self._keep_for_groups(now)
             else:
                 self.grouping = Grouping.DISSOLVED
+
+    def notice_unassigned_group(self, content: Content) -> None:
+        """Update `has_unassigned_groups`. `received` includes this."""
+        if self._watches_unassigned_groups and content.has_property(GROUP_ID):
+            self.has_unassigned_groups = True
 
     def warn_of_idle_handlers(self, reason: str) -> None:
         """Warn once that the ties keep the trigger below its capacity."""
