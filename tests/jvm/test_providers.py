@@ -70,6 +70,10 @@ def test_kills_and_restarts_cause_no_loss_or_duplicates(server, kind, tmp_path):
     provider = server(kind)
     orders = [str(number) for number in range(70 * (KILLS + RESTARTS) + 50)]
     with Deployment(provider.url, tmp_path) as shop:
+        # A history that is newer than the orders would put those that the broker's restart returns In Doubt too.
+        worker = shop.start_worker(*HISTORY)
+        shop.wait_for(lambda: "worker 'shop' runs" in shop.log.read_text())
+        shop.stop(worker, signal.SIGTERM)
         shop.send_orders(order for order in orders for _ in range(1 if int(order) % 4 else 2))
         for kill in range(KILLS):
             worker = shop.start_worker(*HISTORY)
