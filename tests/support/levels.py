@@ -67,9 +67,9 @@ LONG_RUNS = (
     "operations/test_demo_console.py::*",
     "scenarios/formats/test_kills.py::*-page]",
     "scenarios/subscriptions/*",
-    "trigger/test_kill.py::test_dead_letter_interrupted_*_complete-*",
-    "trigger/test_kill.py::test_requeued_*-before_*",
-    "trigger/test_kill.py::test_requeued_*-after_c*",
+    "trigger/scenes/test_kill.py::test_dead_letter_interrupted_*_complete-*",
+    "trigger/scenes/test_kill.py::test_requeued_*-before_*",
+    "trigger/scenes/test_kill.py::test_requeued_*-after_c*",
     # Larger sizes
     "aio/test_threads.py::*[500-artemis]",
     "operations/test_console_page.py::test_page_handles_many_*",
@@ -107,8 +107,8 @@ LONG_RUNS = (
     "scenarios/semantics/test_random_walk.py::test_asyncio_*",
     "scenarios/semantics/test_random_walk.py::test_random_walk_matches_model_on_artemis",
     "selector/test_against_artemis.py::*",
-    "trigger/test_kill.py::*requeued*[sqlite-*",
-    "trigger/test_kill.py::*_when_the_worker_is_killed[*-redis-switching]",
+    "trigger/scenes/test_kill.py::*requeued*[sqlite-*",
+    "trigger/scenes/test_kill.py::*_when_the_worker_is_killed[*-redis-switching]",
     "worker/test_shared_resources.py::test_200_sending_triggers_*[outbox]",
     "worker/test_shared_resources.py::test_worker_with_client_id_*[outbox]",
     # Installations and examples that examples/test_readmes.py also runs

@@ -10,7 +10,7 @@ from jmsclient.testing import ScriptedBackend
 from tests.support.waiting import TIMEOUT, wait_until
 from tests.trigger.conftest import SwitchableHistory
 from tests.trigger.pipeline.test_parked import Q, park
-from tests.trigger.test_jms_client_provider import JMS
+from tests.trigger.scenes.test_jms_client_provider import JMS
 
 
 @pytest.fixture
