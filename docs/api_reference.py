@@ -20,7 +20,8 @@ PAGE = ROOT / "docs" / "reference" / "api.md"
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _BEGINS = "## Contents\n"
 _DIRECTIVE = re.compile(
-    r"^\.\. ([\w:]+):: ([\w.]+(?:\([^)]+\))?)(\(\))?\n(?:   :members:(.*\n(?:      .*\n)*)|\n   (.+))?", re.MULTILINE
+    r"^\.\. ([\w:]+):: ([\w.]+(?:\([^)]+\))?)(\(\))?\n(?:   :members:(.*\n(?:      .*\n|   :inherited-members:\n)*)|\n   (.+))?",
+    re.MULTILINE,
 )
 
 
@@ -97,6 +98,8 @@ def documented(module: str, name: str, shows_constructor: bool, members: str | N
     own = own_members(node) if isinstance(node, ast.ClassDef) else {}
     yield name, own["__init__"][0] if shows_constructor and "__init__" in own else node, ast.get_docstring(node)
     if members is not None:
+        if ":inherited-members:" in members:
+            members, own = "", own_members(definition(defining_module, node.bases[0].id)[1]) | own
         for member_name in re.findall(r"\w+", members) or [own_name for own_name in own if not own_name.startswith("_")]:
             yield member_name, *member(defining_module, node, member_name)
 

@@ -17,7 +17,7 @@ from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.destination import display_name, with_display_names
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.settings import (
     SETTINGS,
     LayeredSettings,

@@ -9,7 +9,8 @@ from itertools import chain
 from jmsclient.cli.output import echo
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id_from_listing
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.ids import SOURCES, stored_id_from_listing
 from jmsclient.message.sender_ids import jms_ids
 from jmsclient.urls.redaction import redact
 from jmsclient.worker.trigger_names import default_trigger_name, match_trigger

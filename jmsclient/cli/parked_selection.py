@@ -10,8 +10,9 @@ from itertools import islice
 from tempfile import SpooledTemporaryFile
 from typing import NamedTuple, Self
 
-from jmsclient.history.contract import DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Entry, State
+from jmsclient.history.commands import Entry, State
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import ParkedMessage
 
 PREVIEW_ROWS = 20
 PAGE_SIZE = 250

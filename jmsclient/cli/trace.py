@@ -17,7 +17,7 @@ from jmsclient.cli.output import echo, print_json_lines, print_table, table_opti
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.destination import Destination, display_name
 from jmsclient.errors import ConfigurationError, JmsClientError
-from jmsclient.history.contract import stored_id_from_listing
+from jmsclient.history.ids import stored_id_from_listing
 from jmsclient.jms.connection import Connection
 from jmsclient.message.sender_ids import jms_ids
 from jmsclient.operations.browse import can_hold_messages

@@ -8,7 +8,7 @@ from weakref import WeakKeyDictionary
 
 from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.exporters.totals import HasTriggers
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {

@@ -3,8 +3,7 @@
 from typing import TYPE_CHECKING
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.contract import Claimed, DocumentHistory, HistoryTransaction, ParkedMessage, Sent
-from jmsclient.history.entries import (
+from jmsclient.history.commands import (
     Abandon,
     Claim,
     CommandBatch,
@@ -21,7 +20,9 @@ from jmsclient.history.entries import (
     Reply,
     State,
 )
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.registry import open_history
+from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.history.steps import Step
 

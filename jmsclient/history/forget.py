@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
-from jmsclient.history.commands import FORGOTTEN
-from jmsclient.history.contract import SOURCES, DocumentHistory, stored_id, stored_id_from_listing
-from jmsclient.history.entries import Entry, Forget, State
+from jmsclient.history.commands import FORGOTTEN, Entry, Forget, State
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
 from jmsclient.history.suggestions import entry_command
 from jmsclient.system.shell import command_line
 

@@ -20,11 +20,12 @@ from typing import NamedTuple
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import positions
-from jmsclient.history.contract import ParkedMessage
+from jmsclient.history.commands import Command, Complete, Entry, Join, Park, Reply, State
 from jmsclient.history.cursors import Place
-from jmsclient.history.entries import Command, Complete, Entry, Join, Park, Reply, State, StoredEntry, apply, copy_change
+from jmsclient.history.entries import StoredEntry, apply, copy_change
 from jmsclient.history.memory_outbox import MemoryOutbox
 from jmsclient.history.paging import Listed, PagedHistory
+from jmsclient.history.results import ParkedMessage
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.precise_time import precise
 

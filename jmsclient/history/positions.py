@@ -10,8 +10,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.history.commands import Abandon, Claim, Command, Entry, Release, Reply, State
-from jmsclient.history.contract import DocumentHistory, new_token, stored_id
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.ids import stored_id
 from jmsclient.history.owner import is_dead
+from jmsclient.history.tokens import new_token
 
 SOURCE = "position"
 """The id source of a position's entry, which separates it from the entries of messages."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from jmsclient.history.contract import DocumentHistory, new_token
-from jmsclient.history.entries import Claim, Release
+from jmsclient.history.commands import Claim, Release
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.tokens import new_token
 
 SOURCE = "probe"
 

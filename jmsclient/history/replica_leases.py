@@ -13,8 +13,9 @@ from dataclasses import dataclass, fields
 from typing import Literal, NamedTuple
 
 from jmsclient.history.commands import Entry, Replace
-from jmsclient.history.contract import DocumentHistory, new_token
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.ids import LEASE_TRIGGER
+from jmsclient.history.tokens import new_token
 
 KIND = "lease"
 LEASE_TTL = 1200.0

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsclient.history.entries import Entry, Reply
+from jmsclient.history.commands import Entry, Reply
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, printable
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES, read_settings
 from jmsclient.system.shell import command_line, quote_argument
 from jmsclient.urls.redaction import HIDDEN, redact

@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import display_name
 from jmsclient.errors import IllegalStateError, RequestTimeoutError
-from jmsclient.history.contract import new_token
 from jmsclient.history.outbox import OutboxQueue, OutboxStore, RefusedMessage
+from jmsclient.history.tokens import new_token
 from jmsclient.operations.refused_messages import UNCONFIRMED, Refusal
 from jmsclient.outbox.records import OutboxRow, commit_units, named_rows
 from jmsclient.outbox.sender import CONFIRM_TIMEOUT, REQUEST_TIMEOUT

@@ -10,7 +10,7 @@ import math
 from functools import cached_property
 
 from jmsclient.destination import display_name
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.notices import Notice
 from jmsclient.message import Message
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot

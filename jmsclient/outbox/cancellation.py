@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from uuid import UUID
 
-from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.outbox import OutboxStore
+from jmsclient.history.results import HistoryTransaction
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.outbox import writer
 from jmsclient.outbox.records import uuid_search

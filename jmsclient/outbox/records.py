@@ -16,7 +16,7 @@ from jmsclient.clock import SYSTEM_CLOCK, Clock, Duration
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
 from jmsclient.errors import ConfigurationError, InvalidDestinationError, MessageFormatError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
-from jmsclient.history.contract import MAX_ID_BYTES
+from jmsclient.history.ids import MAX_ID_BYTES
 from jmsclient.history.outbox import LATEST_DUE, EnvelopeSearch, Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import build_content, with_overrides

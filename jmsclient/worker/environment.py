@@ -7,7 +7,7 @@ from typing import NamedTuple, NotRequired, TypedDict
 
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.outbox import Outbox
 
 

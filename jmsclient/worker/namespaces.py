@@ -18,7 +18,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.owner import is_dead, this_process
 from jmsclient.outbox import Outbox
 from jmsclient.trigger.declaration.spec import Declaration

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from jmsclient.clock import Clock
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.jms.sending.send_resources import SendResources
 from jmsclient.outbox.relay import Relay
 

@@ -17,7 +17,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import display_name
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.events import emit
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.notices import HEARTBEATS, Notice
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog
 from jmsclient.history.suggestions import outbox_command

@@ -5,7 +5,7 @@ import uuid
 import pytest
 
 from jmsclient import AcknowledgeMode, ConfigurationError, connect
-from jmsclient.history.entries import Claim
+from jmsclient.history.commands import Claim
 from jmsclient.history.tokens import new_token
 from tests.acceptance import redelivery
 from tests.acceptance.runner import NOT_APPLICABLE, PASSED, Runner

@@ -18,8 +18,8 @@ import pytest
 from jmsclient import ConfigurationError, Queue, Retry, Status, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
-from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.positions import SOURCE, PositionLease
+from jmsclient.history.results import HistoryTransaction
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue

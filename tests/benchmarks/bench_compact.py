@@ -13,8 +13,8 @@ from bench_pairs import Ratio, Size
 from bench_trigger import Q, flushed, redis_port, trigger
 
 from jmsclient.history import Claim, CommandBatch, Complete, DocumentHistory, open_history
-from jmsclient.history.contract import new_token
 from jmsclient.history.owner import this_process
+from jmsclient.history.tokens import new_token
 
 GROUP = 1000
 MORE_IDS = int(os.environ.get("JMSCLIENT_BENCH_IDS", "0"))

@@ -30,7 +30,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from jmsclient import Message, Worker, connect
 from jmsclient.exporters.prometheus import WorkerCollector
 from jmsclient.history import open_history
-from jmsclient.history.entries import Decide
+from jmsclient.history.commands import Decide
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from jmsclient.operations.console.deployment import WorkerDeployment

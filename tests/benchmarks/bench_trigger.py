@@ -23,9 +23,9 @@ from bench_pairs import Ratio, Size, run_in_thread
 import jmsclient
 from jmsclient import Message, Worker
 from jmsclient.history import open_history
-from jmsclient.history.contract import new_token
 from jmsclient.history.redis.encoding import escaped
 from jmsclient.history.redis.scripts import SCRIPT, SHA
+from jmsclient.history.tokens import new_token
 
 Q = "queue:///bench"
 MESSAGE_DIVISOR = 10  # These benchmarks use fewer messages, because the baselines make round trips for each.

@@ -13,8 +13,8 @@ import pytest
 from jmsclient import Delivery, HistoryUnavailableError, TriggerOptions, Worker, WorkerOptions
 from jmsclient.cli.main import main
 from jmsclient.history import Claim, DocumentHistory, State, open_history
-from jmsclient.history.contract import stored_id
 from jmsclient.history.forget import forget
+from jmsclient.history.ids import stored_id
 from jmsclient.testing import TestBroker
 from tests.support.cli import json_lines
 from tests.support.servers.redis import retry_until

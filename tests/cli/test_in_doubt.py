@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from jmsclient.history import Join, open_history
-from jmsclient.history.contract import new_token
+from jmsclient.history.tokens import new_token
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from tests.support.cli import json_lines

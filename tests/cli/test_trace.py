@@ -13,7 +13,7 @@ import pytest
 import jmsclient as library
 from jmsclient import Worker, WorkerOptions
 from jmsclient.history import open_history
-from jmsclient.history.contract import new_token
+from jmsclient.history.tokens import new_token
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
 from tests.support.waiting import wait_until

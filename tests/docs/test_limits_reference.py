@@ -8,7 +8,7 @@ import pytest
 from tests.support.docs import ROOT
 
 CONSTANTS = {
-    "Id in the history": "jmsclient.history.contract:MAX_ID_BYTES",
+    "Id in the history": "jmsclient.history.ids:MAX_ID_BYTES",
     "Selector length": "jmsclient.selector.compiled:MAX_LENGTH",
     "Selector nesting": "jmsclient.selector.building:MAX_DEPTH",
     "XML nesting": "jmsclient.message.xml_limits:MAX_DEPTH",

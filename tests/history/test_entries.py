@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from jmsclient.history import Claim
-from jmsclient.history.entries import Command, State, apply
+from jmsclient.history.commands import Command, State
+from jmsclient.history.entries import apply
 
 
 @pytest.mark.rule("TR-53")

@@ -35,7 +35,8 @@ from jmsclient.history import (
     State,
     open_history,
 )
-from jmsclient.history.entries import Command, StoredEntry, apply
+from jmsclient.history.commands import Command
+from jmsclient.history.entries import StoredEntry, apply
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.store import SqlHistory
 from tests.support.environment import needs_lua

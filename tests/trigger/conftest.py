@@ -12,7 +12,7 @@ import pytest
 from jmsclient import Worker
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import DocumentHistory, Reply
-from jmsclient.history.entries import Command, Renew
+from jmsclient.history.commands import Command, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.worker import config_of

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from jmsclient.errors import IllegalStateError
-from jmsclient.history.entries import VERSION, Entry, State, Status
+from jmsclient.history.commands import VERSION, Entry, State, Status
 from jmsclient.trigger.decision import AskResolver, Duplicate, InDoubt, InProgress, New, classify
 
 COUNTS = (1, 2, 7, -1)

@@ -12,8 +12,7 @@ import pytest
 from jmsclient import Worker
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event, subscribe
-from jmsclient.history.commands import Command
-from jmsclient.history.entries import Reply
+from jmsclient.history.commands import Command, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.worker.health import Health

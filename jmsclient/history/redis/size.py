@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from jmsclient.events import emit
-from jmsclient.history.entries import Claim, CommandBatch, Complete, Replace
+from jmsclient.history.commands import Claim, CommandBatch, Complete, Replace
 from jmsclient.history.ids import LEASE_TRIGGER
 from jmsclient.history.notices import NoticeBoard
 from jmsclient.history.owner import this_process

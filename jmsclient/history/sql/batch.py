@@ -9,7 +9,8 @@ from itertools import compress, groupby
 from typing import Any, cast
 
 from jmsclient.errors import LeaseLostError
-from jmsclient.history.entries import Claim, Command, Complete, Entry, Park, Renew, Reply, State, StoredEntry, apply, is_cautious
+from jmsclient.history.commands import Claim, Command, Complete, Entry, Park, Renew, Reply, State
+from jmsclient.history.entries import StoredEntry, apply, is_cautious
 from jmsclient.history.paging import ParkingClock
 from jmsclient.history.sql import statements, tables
 from jmsclient.history.sql.dialect import Write, dialect_of

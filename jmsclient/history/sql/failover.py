@@ -17,7 +17,8 @@ from typing import NamedTuple
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
-from jmsclient.history.entries import Command, Complete, Reply, State, depends_on_loss
+from jmsclient.history.commands import Command, Complete, Reply, State
+from jmsclient.history.entries import depends_on_loss
 from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.dialect import dialect_of
 from jmsclient.history.sql.drivers import Driver, Transaction

@@ -10,9 +10,10 @@ from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import positions
-from jmsclient.history.contract import ParkedMessage
-from jmsclient.history.entries import Command, Join, Park, State, StoredEntry, copy_change
+from jmsclient.history.commands import Command, Join, Park, State
+from jmsclient.history.entries import StoredEntry, copy_change
 from jmsclient.history.ids import LEASE_TRIGGER
+from jmsclient.history.results import ParkedMessage
 
 COLUMNS = (
     "state, token, fencing_token, lease_until, attempt, started_at, updated_at, expires_at, made_over, left_by, "

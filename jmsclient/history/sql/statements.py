@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from jmsclient.history.entries import VERSION
+from jmsclient.history.commands import VERSION
 from jmsclient.history.sql.rows import COLUMNS, COUNTED_STATE, RowWriter
 
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"

@@ -14,9 +14,10 @@ from functools import cached_property
 
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
-from jmsclient.history.contract import DocumentHistory, ParkedCount
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
+from jmsclient.history.results import ParkedCount
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.outbox.relay import Relay

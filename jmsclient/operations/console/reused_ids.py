@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from jmsclient.history.commands import DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, Entry, State
-from jmsclient.history.contract import DocumentHistory, ParkedMessage
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import ParkedMessage
 from jmsclient.message import Message
 from jmsclient.operations.browse import properties_of
 from jmsclient.operations.console.text import Json

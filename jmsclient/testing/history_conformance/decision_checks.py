@@ -10,8 +10,9 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.history import Claim, Complete, DocumentHistory, ParkedMessage, Reply, State
-from jmsclient.history.contract import new_token, stored_id
-from jmsclient.history.entries import Status
+from jmsclient.history.commands import Status
+from jmsclient.history.ids import stored_id
+from jmsclient.history.tokens import new_token
 from jmsclient.testing.history_conformance.steps import TRIGGER, rule
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Claim, Claimed, Complete, DocumentHistory, Park, Release, Renew, Reply, State
-from jmsclient.history.contract import stored_id
-from jmsclient.history.entries import CommandBatch
+from jmsclient.history.commands import CommandBatch
+from jmsclient.history.ids import stored_id
 from jmsclient.testing.history_conformance.steps import TRIGGER, abandon, rule, state
 
 

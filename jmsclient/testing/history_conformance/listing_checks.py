@@ -10,7 +10,8 @@ import pytest
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history import Claim, DocumentHistory, ParkedMessage
-from jmsclient.history.contract import ParkedCount, stored_id
+from jmsclient.history.ids import stored_id
+from jmsclient.history.results import ParkedCount
 from jmsclient.testing.history_conformance.steps import TRIGGER, park, rule
 
 

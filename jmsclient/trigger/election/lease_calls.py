@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from jmsclient.clock import Clock
 from jmsclient.concurrency.future import SignalSafeFuture
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.replica_leases import StoredLease, read_leases, write_leases
 
 Request = TypeVar("Request")

@@ -9,9 +9,9 @@ from functools import partial
 from jmsclient.clock import Clock
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.contract import new_token
 from jmsclient.history.owner import is_dead
 from jmsclient.history.replica_leases import Lease, LeaseWrite, StoredLease
+from jmsclient.history.tokens import new_token
 from jmsclient.trigger.election.lease_calls import LeaseCalls
 from jmsclient.trigger.election.rules import Watch, after_outage, after_read
 

@@ -9,7 +9,7 @@ import math
 
 from jmsclient.clock import Clock
 from jmsclient.history.commands import Status
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.steps import UNFINISHED_TTL
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.trigger.decision import PUT_BACK

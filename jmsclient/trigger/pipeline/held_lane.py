@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.entries import Release
+from jmsclient.history.commands import Release
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.suspension import HISTORY_EMPTIED, Suspension
 from jmsclient.trigger.state.context import TriggerContext

@@ -9,7 +9,7 @@ import logging
 import math
 from collections.abc import Sequence
 
-from jmsclient.history.entries import Reply
+from jmsclient.history.commands import Reply
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem

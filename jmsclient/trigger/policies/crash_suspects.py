@@ -5,7 +5,7 @@ Rules: TR-58.
 
 from __future__ import annotations
 
-from jmsclient.history.entries import Entry, State
+from jmsclient.history.commands import Entry, State
 from jmsclient.history.owner import is_dead
 from jmsclient.transport.contract import Arrival
 

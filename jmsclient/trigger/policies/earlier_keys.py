@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from jmsclient.history.entries import Entry, Reply
+from jmsclient.history.commands import Entry, Reply
 from jmsclient.message import Message
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId

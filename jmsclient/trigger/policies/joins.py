@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 
 from jmsclient.errors import MessageFormatError
-from jmsclient.history.entries import Reply, State
+from jmsclient.history.commands import Reply, State
 from jmsclient.message.envelope import encode
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.binding import takes_bytes

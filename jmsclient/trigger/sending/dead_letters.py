@@ -17,7 +17,7 @@ from typing import Any
 from jmsclient.clock import Clock
 from jmsclient.destination import Destination
 from jmsclient.errors import JmsClientError, MessageFormatError
-from jmsclient.history.contract import stored_id_from_listing
+from jmsclient.history.ids import stored_id_from_listing
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.dead_letter import (
     FAILED_AT,

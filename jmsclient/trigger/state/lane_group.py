@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from jmsclient.concurrency.standstill import Standstill
-from jmsclient.history.contract import token_factory
+from jmsclient.history.tokens import token_factory
 from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.hold import Hold
 from jmsclient.trigger.state.message_log import LogThrottle

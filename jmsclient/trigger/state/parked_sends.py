@@ -14,8 +14,9 @@ from typing import Any
 
 from jmsclient.destination import display_name, parse_destination
 from jmsclient.errors import ConfigurationError, IllegalStateError, MessageFormatError
-from jmsclient.history.contract import DocumentHistory, ParkedMessage
-from jmsclient.history.entries import Decide, Entry, State
+from jmsclient.history.commands import Decide, Entry, State
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import ParkedMessage
 from jmsclient.jms.sending.outgoing import build_content
 from jmsclient.message import Message
 from jmsclient.message.envelope import decode, encode

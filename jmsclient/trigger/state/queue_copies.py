@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsclient.destination import Queue, parse_destination
 from jmsclient.errors import JmsClientError
-from jmsclient.history.contract import stored_id
+from jmsclient.history.ids import stored_id
 from jmsclient.message import Content, PropertyValue
 from jmsclient.message.content import Body
 from jmsclient.message.dead_letter import FIRST_QUEUE, TRIGGER

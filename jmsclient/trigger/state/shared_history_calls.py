@@ -14,8 +14,9 @@ from itertools import islice
 
 from jmsclient.clock import Clock, Wakeup
 from jmsclient.errors import HistoryDataError, HistoryUnavailableError
-from jmsclient.history.contract import DocumentHistory, Sent
-from jmsclient.history.entries import CommandBatch, Reply
+from jmsclient.history.commands import CommandBatch, Reply
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import Sent
 
 NEAR_SECONDS = 0.001
 """Calls are combined once one of them has been this quick. With a more distant store, waiting would cost more than it saves."""

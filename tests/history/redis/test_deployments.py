@@ -16,7 +16,7 @@ from jmsclient.cli.main import main
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import Claim, Complete, Park, Reply, State, open_history
-from jmsclient.history.entries import CommandBatch
+from jmsclient.history.commands import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.servers import open_servers
 from jmsclient.history.redis.store import RedisHistory

@@ -6,7 +6,7 @@ import redis
 
 from jmsclient import ConfigurationError, Worker
 from jmsclient.history import RedisHistory, open_history
-from jmsclient.history.entries import Park
+from jmsclient.history.commands import Park
 from jmsclient.testing import TestBroker
 from tests.support.environment import needs_lua
 from tests.support.recorded import named

@@ -10,7 +10,7 @@ import redis
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, open_history
-from jmsclient.history.entries import CommandBatch
+from jmsclient.history.commands import CommandBatch
 from jmsclient.history.forget import forget
 from jmsclient.history.redis import RedisHistory
 from tests.support.environment import needs_lua

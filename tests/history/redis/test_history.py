@@ -14,7 +14,7 @@ import pytest
 from jmsclient import Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import Claim, Complete, Park, Release, State, open_history
-from jmsclient.history.entries import CommandBatch
+from jmsclient.history.commands import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions

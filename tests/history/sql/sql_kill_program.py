@@ -22,7 +22,7 @@ import psycopg
 
 from jmsclient import Worker
 from jmsclient.history import Claim, Complete, HistoryTransaction, Reply, SqlHistory
-from jmsclient.history.entries import Command
+from jmsclient.history.commands import Command
 from jmsclient.history.sql.drivers import run
 from jmsclient.options import WorkerOptions
 

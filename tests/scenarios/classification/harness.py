@@ -13,8 +13,8 @@ from typing import Any
 from jmsclient import Delivery, ResolverRequest, Status, TriggerOptions, Worker
 from jmsclient.events import Event, subscribe
 from jmsclient.history import HistoryTransaction
-from jmsclient.history.contract import DocumentHistory
-from jmsclient.history.entries import Claim, Command, Complete, Park, Release, Renew, State
+from jmsclient.history.commands import Claim, Command, Complete, Park, Release, Renew, State
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.message import MessageKind, PlainContent, envelope
 from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN, REASON
 from jmsclient.testing import ManualClock, ScriptedBackend

@@ -12,7 +12,8 @@ from uuid import uuid4
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import SqlHistory, entries, memory, open_history
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.commands import Command
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.testing import ManualClock
 from tests.scenarios.classification.specification import Cell
 from tests.support.waiting import TIMEOUT
@@ -54,7 +55,7 @@ def redis_history(url: str, cell: Cell) -> Iterator[DocumentHistory]:
 def outage(history: DocumentHistory) -> Iterator[None]:
     """Fail every command that reads or changes an entry."""
 
-    def refuse(commands: Sequence[entries.Command]) -> None:
+    def refuse(commands: Sequence[Command]) -> None:
         raise HistoryUnavailableError("the test has stopped the history")
 
     with patch.multiple(history, exchange=refuse, begin=partial(DocumentHistory.begin, history)):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from tests.scenarios.classification.cells import VALUES, all_cells, is_possible, pairwise_sample, sample
 from tests.scenarios.classification.harness import CellPlayer
 from tests.scenarios.classification.histories import local_history, redis_history

@@ -17,17 +17,11 @@ from typing import Any
 from sqlalchemy.util import await_only
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
-from jmsclient.history.contract import (
-    NO_LIMIT,
-    OPERATION_TIMEOUT,
-    Completions,
-    DocumentHistory,
-    HistoryTransaction,
-    ParkedMessage,
-    as_completions,
-)
-from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
+from jmsclient.history.commands import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
+from jmsclient.history.contract import NO_LIMIT, OPERATION_TIMEOUT, Completions, as_completions
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.results import HistoryTransaction, ParkedMessage
 from jmsclient.history.sql.async_driver import current_loop, run_on_loop
 from jmsclient.message.envelope import decode
 from tests.scenarios.simulation.application import TRIGGER

@@ -13,7 +13,7 @@ from contextlib import suppress
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Queue
 from jmsclient.errors import ConnectionLostError
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.positions import SOURCE
 from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, Sink, Verb

@@ -23,7 +23,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from jmsclient import clock
-from jmsclient.history import contract, owner
+from jmsclient.history import owner, tokens
 from jmsclient.outbox import relay
 from jmsclient.trigger.declaration.binding import _takes_transaction
 from jmsclient.trigger.execution.threads import DirectMode
@@ -111,7 +111,7 @@ SUBSTITUTES = {
     Future: LibraryFuture,
     concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
     secrets: SimpleNamespace(token_hex=_token),
-    contract.new_token: _token,
+    tokens.new_token: _token,
     owner.this_process: lambda: _scheduler.current.process.name,
     owner.is_dead: _is_dead,
 }

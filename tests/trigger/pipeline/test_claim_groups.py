@@ -13,9 +13,9 @@ import pytest
 from jmsclient import Message, TriggerOptions, Worker
 from jmsclient.events import Event
 from jmsclient.history import State
-from jmsclient.history.contract import Sent
-from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Reply
+from jmsclient.history.commands import Claim, Command, CommandBatch, Complete, Reply
 from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.results import Sent
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import named

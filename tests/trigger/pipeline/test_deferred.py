@@ -16,8 +16,8 @@ import pytest
 
 from jmsclient import Delivery, Message, Worker
 from jmsclient.events import Event
-from jmsclient.history.contract import DocumentHistory
-from jmsclient.history.entries import Claim
+from jmsclient.history.commands import Claim
+from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES

@@ -13,7 +13,7 @@ from jmsclient import Delivery, Message, Status, Worker
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, State, open_history
-from jmsclient.history.entries import Command, Complete
+from jmsclient.history.commands import Command, Complete
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb

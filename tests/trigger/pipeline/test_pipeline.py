@@ -15,7 +15,7 @@ from jmsclient import Delivery, IllegalStateError, Message, Status, Worker
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, Reply, State, open_history
-from jmsclient.history.entries import Claim, Command, Complete
+from jmsclient.history.commands import Claim, Command, Complete
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.delivery import ResolverRequest

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import Message, Retry, TransientError, Worker, connect
-from jmsclient.history.entries import Claim
+from jmsclient.history.commands import Claim
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES

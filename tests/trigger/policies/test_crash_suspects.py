@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from jmsclient.history.entries import Entry, State
+from jmsclient.history.commands import Entry, State
 from jmsclient.history.owner import this_process
 from jmsclient.trigger.policies.crash_suspects import SUSPECT_DELIVERY_COUNT, is_suspect
 

@@ -18,7 +18,7 @@ from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, State, open_history
-from jmsclient.history.entries import Claim
+from jmsclient.history.commands import Claim
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import FAILED_AT, FAILED_RUN
 from jmsclient.testing import ScriptedBackend

@@ -22,7 +22,7 @@ from jmsclient import (
 )
 from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import HistoryTransaction, SqlHistory
-from jmsclient.history.entries import Command, Complete
+from jmsclient.history.commands import Command, Complete
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import Jms
 from jmsclient.transport.contract import Verb

@@ -17,7 +17,7 @@ from jmsclient import Delivery, Message, Status, TriggerOptions, Worker
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, Reply, State, open_history
-from jmsclient.history.entries import Claim, Command
+from jmsclient.history.commands import Claim, Command
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES

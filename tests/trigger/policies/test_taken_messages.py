@@ -12,7 +12,7 @@ import pytest
 from jmsclient import Retry, TransientError, Worker, connect
 from jmsclient.errors import InvalidDestinationError
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
-from jmsclient.history.entries import Command
+from jmsclient.history.commands import Command
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
 from jmsclient.trigger.lane_pool import LanePool

@@ -13,7 +13,7 @@ import pytest
 from jmsclient import Message, Retry, TransientError, TriggerOptions, Worker
 from jmsclient.events import Event
 from jmsclient.history import open_history
-from jmsclient.history.entries import Claim, Command, Reply
+from jmsclient.history.commands import Claim, Command, Reply
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from tests.support.trigger.deferred import advance_while_held

@@ -11,7 +11,7 @@ import pytest
 
 from jmsclient import Worker, connect
 from jmsclient.events import Event
-from jmsclient.history.entries import Claim, Release
+from jmsclient.history.commands import Claim, Release
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.options import DefaultReadAhead, WorkerOptions
 from jmsclient.testing import ScriptedBackend

@@ -33,7 +33,7 @@ from jmsclient.history import (
     State,
     open_history,
 )
-from jmsclient.history.entries import Command
+from jmsclient.history.commands import Command
 from jmsclient.options import WorkerOptions
 
 CONCURRENCY = int(os.environ.get("KILL_CONCURRENCY", "1"))

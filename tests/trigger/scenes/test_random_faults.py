@@ -22,7 +22,7 @@ import pytest
 from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
 from jmsclient.errors import HistoryUnavailableError, IllegalStateError
 from jmsclient.history import Reply, State
-from jmsclient.history.entries import Command, Entry
+from jmsclient.history.commands import Command, Entry
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES

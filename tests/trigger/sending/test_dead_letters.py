@@ -19,7 +19,7 @@ from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ResourceAllocationError, SendError
 from jmsclient.events import Event
 from jmsclient.history import Reply, State
-from jmsclient.history.entries import Command, Complete, Release, Renew
+from jmsclient.history.commands import Command, Complete, Release, Renew
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb

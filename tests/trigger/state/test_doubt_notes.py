@@ -9,7 +9,7 @@ import pytest
 from jmsclient import Message, Queue, Status, TriggerOptions, Worker, connect
 from jmsclient.history import open_history
 from jmsclient.history.commands import Claim, Decide, Join, split_frames
-from jmsclient.history.contract import ParkedMessage
+from jmsclient.history.results import ParkedMessage
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import decode, encode, replace_doubt_note
 from jmsclient.message.unreadable import readable

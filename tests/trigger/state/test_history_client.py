@@ -9,8 +9,9 @@ import pytest
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, Complete, Release
-from jmsclient.history.contract import DocumentHistory, Sent
-from jmsclient.history.entries import Command, CommandBatch, Reply
+from jmsclient.history.commands import Command, CommandBatch, Reply
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import Sent
 from jmsclient.testing import ManualClock
 from jmsclient.trigger.state.history_client import MAX_CALLS_IN_FLIGHT, MAX_GROUP_SIZE, MIN_GROUP_SIZE, HistoryClient
 from jmsclient.trigger.state.work_item import WorkItem

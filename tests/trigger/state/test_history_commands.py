@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from jmsclient.history import Claim, Complete
-from jmsclient.history.entries import Command
+from jmsclient.history.commands import Command
 from jmsclient.trigger.state.history_client import HistoryCommands
 from jmsclient.trigger.state.work_item import WorkItem
 

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from jmsclient.errors import HistoryDataError, HistoryUnavailableError
-from jmsclient.history.contract import Sent
+from jmsclient.history.results import Sent
 from jmsclient.testing import ManualClock
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from tests.support.waiting import TIMEOUT, wait_until

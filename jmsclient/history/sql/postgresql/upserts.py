@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Any
 
-from jmsclient.history.entries import VERSION, Claim, Command, Complete, Replace, Reply, State
+from jmsclient.history.commands import VERSION, Claim, Command, Complete, Replace, Reply, State
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
 from jmsclient.history.sql.rows import COLUMNS
 from jmsclient.history.sql.statements import ALL_COLUMNS, UNPARK, WRITE

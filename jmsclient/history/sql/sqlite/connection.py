@@ -18,7 +18,8 @@ from pathlib import Path
 from jmsclient.clock import monotonic
 from jmsclient.errors import HistoryUnavailableError, StoreError
 from jmsclient.events import emit
-from jmsclient.history.entries import Command, depends_on_loss
+from jmsclient.history.commands import Command
+from jmsclient.history.entries import depends_on_loss
 from jmsclient.history.failures import history_error
 from jmsclient.history.sql.drivers import inherited
 from jmsclient.history.sql.sqlite.file import KIND, connect, emulate_current_format, prepare

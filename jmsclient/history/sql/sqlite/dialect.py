@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Any
 
-from jmsclient.history.entries import Claim, Complete, Reply
+from jmsclient.history.commands import Claim, Complete, Reply
 from jmsclient.history.sql import statements
 from jmsclient.history.sql.dialect import Dialect
 from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Driver, Result

@@ -14,9 +14,11 @@ from functools import partial
 from pathlib import Path
 
 from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
-from jmsclient.history.contract import OPERATION_TIMEOUT, ParkedMessage
-from jmsclient.history.entries import Command, Complete, Entry, Park, Replace, Reply, StoredEntry, apply, is_cautious
+from jmsclient.history.commands import Command, Complete, Entry, Park, Replace, Reply
+from jmsclient.history.contract import OPERATION_TIMEOUT
+from jmsclient.history.entries import StoredEntry, apply, is_cautious
 from jmsclient.history.paging import PagedHistory, ParkingClock
+from jmsclient.history.results import ParkedMessage
 from jmsclient.history.size import HistorySize
 from jmsclient.history.sql.drivers import Driver, driver_of
 from jmsclient.history.sql.notices import SqlNoticeBoard
