@@ -216,7 +216,7 @@ def test_backoff_survives_connection_stop_and_start(
 @pytest.mark.rule("TR-67")
 def test_delivery_resumes_after_connection_loss_during_backoff(clock: ManualClock, listener: FailingListener) -> None:
     """A consumer with a prefetch of 1 requests no messages during the backoff, so it must renew its demand afterwards."""
-    with ScriptedBackend() as backend:
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, count_after_loss="unspecified")) as backend:
         places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
         with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
             backend.deliver("Q", ["!a", "b"], delivery_count=5)

@@ -147,13 +147,14 @@ def test_kept_messages_are_dropped_from_buffer_and_redelivered_after_outage(
     outage.begin()
     assert consumer.read_ahead.buffered_messages == 0
     outage.end()
-    seen = [first.text]
+    seen, counts = [first.text], []
     while (message := consumer.receive(0.2)) is not None:
         seen.append(message.text)
-        assert message.delivery_count == 1  # the application had not seen the message
+        counts.append(message.delivery_count)
         assert backend.demand("Q") <= max(1, prefetch)
     assert seen == [f"m{number}" for number in range(30)]
     counters = consumer._core.intake.counters
+    assert counts == [2] * counters.released + [1] * (29 - counters.released)  # the broker counts the loss for the buffered ones
     assert counters.fetched == counters.delivered + counters.released
 
 

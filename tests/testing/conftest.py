@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from jmsclient.destination import Queue
 from jmsclient.testing import Jms
-from jmsclient.testing.scripted.backend import ScriptedBackend
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES, ScriptedBackend
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Transport
 from jmsclient.transport.registry import find_backend, parse_url
 
@@ -44,8 +45,13 @@ class Bench:
     def __init__(self, backend: ScriptedBackend) -> None:
         self.backend = backend
         self.listener = Recorder()
+        self.connect()
+
+    def connect(self, *, transacted: bool = False) -> None:
+        """Replace the transport and the session with new ones."""
+        backend = self.backend
         self.transport: Transport = find_backend(backend.scheme).connect(parse_url(backend.url), self.listener, deadline=None)
-        self.session = self.transport.open_session(transacted=False, deadline=None)
+        self.session = self.transport.open_session(transacted=transacted, deadline=None)
 
     def receiver(self, name: str = "Q") -> tuple[Receiver, Recorder]:
         sink = Recorder()
@@ -53,8 +59,9 @@ class Bench:
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
-    with ScriptedBackend() as backend:
+def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
+    """Yield a bench. An indirect parameter names the capabilities that differ from the default ones."""
+    with ScriptedBackend(replace(DEFAULT_CAPABILITIES, **getattr(request, "param", {}))) as backend:
         bench = Bench(backend)
         yield bench
         bench.transport.close(None)

@@ -190,6 +190,9 @@ class ScriptedBackend(Backend):
     def lose_link(self, error: Exception | None = None) -> None:
         """Break all connections and requeue their unsettled messages.
 
+        With the default capability `count_after_loss="raised"`, the delivery count of each of them rises, even if it was only
+        buffered. With "unspecified", it rises only for the messages that the application has received.
+
         Args:
             error: Passed to each `TransportListener.lost`. Default: a ConnectionLostError.
         """

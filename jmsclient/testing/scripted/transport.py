@@ -18,7 +18,7 @@ from jmsclient.errors import (
 )
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.testing.scripted.session import ScriptedSession
-from jmsclient.testing.scripted.state import Confirmation, ScriptedState, ScriptedTransaction
+from jmsclient.testing.scripted.state import Confirmation, Counted, ScriptedState, ScriptedTransaction
 from jmsclient.transport.contract import (
     Endpoint,
     Peer,
@@ -29,6 +29,7 @@ from jmsclient.transport.contract import (
 
 JOIN_TIMEOUT = 5.0
 """Seconds that a closing transport waits for its thread to exit."""
+COUNTED_AFTER_LOSS = {"raised": Counted.ALL, "unspecified": Counted.SEEN, "not_raised": Counted.NONE}
 
 
 class ScriptedTransport(Transport):
@@ -150,7 +151,7 @@ class ScriptedTransport(Transport):
             if self.failure is not None:
                 return
             self.failure = ConnectionLostError(str(error))
-            counted = self.capabilities.count_after_loss != "not_raised"
+            counted = COUNTED_AFTER_LOSS[self.capabilities.count_after_loss]
             for session in self.sessions:
                 session.lose(counted)
             self._fail_unconfirmed(error)

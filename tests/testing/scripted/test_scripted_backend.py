@@ -121,6 +121,32 @@ def test_connection_loss_before_confirmation_leaves_the_send_in_doubt(bench: Any
 
 
 @pytest.mark.rule("IF-10")
+@pytest.mark.parametrize("transacted", [False, True])
+@pytest.mark.parametrize(
+    ("bench", "counts"),
+    [({}, [2, 2]), ({"count_after_loss": "unspecified"}, [2, 1]), ({"count_after_loss": "not_raised"}, [1, 1])],
+    indirect=["bench"],
+    ids=["raised", "unspecified", "not_raised"],
+)
+def test_connection_loss_raises_the_counts_as_declared(bench: Any, counts: list[int], transacted: bool) -> None:
+    def receive_both() -> tuple[Any, list[Any]]:
+        bench.connect(transacted=transacted)
+        receiver, sink = bench.receiver()
+        receiver.request(2)
+        wait_until(lambda: len(sink.arrivals) == 2)
+        return receiver, sink.arrivals
+
+    bench.backend.deliver("Q", ["seen", "buffered"])
+    receiver, arrivals = receive_both()
+    arrivals[0].handed_over = True
+    if transacted:
+        receiver.settle(arrivals, ACCEPT)
+    bench.backend.lose_link()
+    _, redeliveries = receive_both()
+    assert [arrival.delivery_count for arrival in redeliveries] == counts
+
+
+@pytest.mark.rule("IF-10")
 def test_connection_loss_is_reported_once_and_requeues_messages(bench: Any) -> None:
     receiver, sink = bench.receiver()
     bench.backend.deliver("Q", ["seen", "unseen"])

@@ -12,7 +12,8 @@ from jmsclient.history.redis.store import RedisHistory
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from jmsclient.testing.scripted.links import ScriptedReceiver
+from jmsclient.testing.scripted.state import Counted, Queues
+from jmsclient.testing.scripted.transport import COUNTED_AFTER_LOSS
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from tests.support.environment import needs_lua
@@ -23,16 +24,19 @@ Q = "queue:///orders"
 RECONNECT = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05"
 
 
-def count_unseen_messages(monkeypatch, *, by):
-    """Make the broker raise the count of every unsettled message when its connection is lost."""
+def deliver_elsewhere_in_between(monkeypatch):
+    """Count each requeue twice, as if another consumer had received and lost the message too."""
+    requeue = Queues.requeue
 
-    def requeue(receiver, *, counted):
-        for message, _ in receiver.unsettled.values():
-            message.delivery_count += by * counted
-            receiver.state.queues.requeue(message, counted=False)
-        receiver.unsettled.clear()
+    def count_twice(queues, message, *, counted, **options):
+        message.delivery_count += counted
+        requeue(queues, message, counted=counted, **options)
 
-    monkeypatch.setattr(ScriptedReceiver, "requeue", requeue)
+    monkeypatch.setattr(Queues, "requeue", count_twice)
+
+
+def count_although_unspecified(monkeypatch):
+    monkeypatch.setitem(COUNTED_AFTER_LOSS, "unspecified", Counted.ALL)
 
 
 class Shop:
@@ -63,16 +67,17 @@ class Shop:
 
 
 @pytest.mark.parametrize(
-    ("capabilities", "increase", "expected"),
+    ("capabilities", "quirk", "expected"),
     [
-        ({}, 1, "abc"),
-        ({}, 2, "a"),  # another consumer had the messages in between
-        ({"count_after_loss": "unspecified"}, 1, "a"),
-        ({"delivery_count": "derived"}, 1, "a"),
+        ({}, None, "abc"),
+        ({}, deliver_elsewhere_in_between, "a"),
+        ({"count_after_loss": "unspecified"}, count_although_unspecified, "a"),
+        ({"delivery_count": "derived"}, None, "a"),
     ],
 )
-def test_buffered_messages_run_only_if_the_loss_explains_their_count(monkeypatch, capabilities, increase, expected):
-    count_unseen_messages(monkeypatch, by=increase)
+def test_buffered_messages_run_only_if_the_loss_explains_their_count(monkeypatch, capabilities, quirk, expected):
+    if quirk is not None:
+        quirk(monkeypatch)
     monkeypatch.setattr("jmsclient.trigger.policies.duplicates.DuplicatePolicy._may_be_first_delivery", lambda *_: False)
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, **capabilities)) as backend, (shop := Shop(backend)).worker:
         backend.deliver(Q, list("abc"))
@@ -82,10 +87,9 @@ def test_buffered_messages_run_only_if_the_loss_explains_their_count(monkeypatch
         assert shop.worker.triggers[Q].counters["in_doubt"] == 4 - len(expected)
 
 
-@pytest.mark.parametrize("counts_unseen", [True, False])
-def test_second_loss_repeats_no_started_message_and_doubts_no_other(backend, monkeypatch, counts_unseen):
-    if counts_unseen:
-        count_unseen_messages(monkeypatch, by=1)
+@pytest.mark.parametrize("counted", [Counted.ALL, Counted.SEEN])
+def test_second_loss_repeats_no_started_message_and_doubts_no_other(backend, monkeypatch, counted):
+    monkeypatch.setitem(COUNTED_AFTER_LOSS, "raised", counted)  # a broker may know which messages were only buffered
     with (shop := Shop(backend)).worker:
         backend.deliver(Q, list("abc"))
         shop.lose_link(running="a", buffered=2)
@@ -109,10 +113,7 @@ def test_only_a_first_delivery_with_an_id_is_remembered_and_only_once(message_id
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize(("loses_data_again", "ran", "parked"), [(False, "abc", []), (True, "a", ["history_lost"] * 2)])
 @needs_lua
-def test_buffered_messages_are_in_doubt_if_the_history_loses_data_after_their_return(
-    backend, monkeypatch, loses_data_again, ran, parked
-):
-    count_unseen_messages(monkeypatch, by=1)
+def test_buffered_messages_are_in_doubt_if_the_history_loses_data_after_their_return(backend, loses_data_again, ran, parked):
     server = fakeredis.FakeRedis()
     history = RedisHistory(server, may_forget=True)
     with (shop := Shop(backend, history)).worker:
@@ -149,8 +150,7 @@ def test_marked_redelivery_is_in_doubt_although_it_is_claimed_with_an_unmarked_o
 
 @pytest.mark.rule("TR-53")
 @needs_lua
-def test_run_policy_reports_no_doubt_for_buffered_messages_of_a_cautious_history(backend, monkeypatch):
-    count_unseen_messages(monkeypatch, by=1)
+def test_run_policy_reports_no_doubt_for_buffered_messages_of_a_cautious_history(backend):
     with (shop := Shop(backend, RedisHistory(fakeredis.FakeRedis()), in_doubt="run")).worker:
         backend.deliver(Q, list("abc"))
         shop.lose_link(running="a", buffered=2)
@@ -160,8 +160,7 @@ def test_run_policy_reports_no_doubt_for_buffered_messages_of_a_cautious_history
 
 @pytest.mark.rule("TR-62")
 @needs_lua
-def test_batch_keeps_its_order_after_a_reconnect_with_a_cautious_history(backend, monkeypatch):
-    count_unseen_messages(monkeypatch, by=1)
+def test_batch_keeps_its_order_after_a_reconnect_with_a_cautious_history(backend):
     ran, permits = [], queue.SimpleQueue()
     worker = Worker(backend.url + RECONNECT, history=RedisHistory(fakeredis.FakeRedis()))
 
