@@ -8,11 +8,12 @@ import fakeredis
 import pytest
 
 from jmsclient import AcknowledgeMode, ConfigurationError, HistoryUnavailableError, Queue, Status, Worker, connect
+from jmsclient.errors import ConnectionLostError
 from jmsclient.history import RedisHistory, State, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord, read_facts
 from jmsclient.outbox.records import new_content
-from jmsclient.testing import ManualClock
+from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.trigger.state.in_flight import predates_history
 from jmsclient.worker.trigger_records import LocalNoticeBoard
 from tests.support.waiting import TIMEOUT, wait_until
@@ -155,6 +156,17 @@ def test_ordinary_kill_leaves_a_buffered_message_new(shop):
 def test_clean_stop_leaves_no_run_in_the_record(shop):
     shop.drain()
     wait_until(lambda: not shop.recorded_runs())
+
+
+def test_stop_without_the_broker_counts_as_a_kill(shop):
+    """The broker may have missed the last acknowledgements."""
+    with ScriptedBackend() as backend:
+        shop.url = f"{backend.url}?reconnect=yes"
+        with shop.worker() as worker:
+            backend.refuse_connect(ConnectionLostError("the broker is down"))
+            backend.lose_link()
+            wait_until(lambda: not worker.connected)
+    assert len(shop.recorded_runs()) == 1
 
 
 @pytest.mark.slow

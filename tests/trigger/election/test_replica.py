@@ -24,7 +24,7 @@ from jmsclient.trigger.election.gate import ConsumerGate
 from jmsclient.trigger.election.rules import PROBE_INTERVAL, UNCOUNTED_TIMEOUT
 from jmsclient.trigger.election.source import SourceInspector
 from jmsclient.worker.worker import config_of
-from jmsclient_embedded.local.transport import EmbeddedTransport
+from jmsclient_embedded.local.transport import EmbeddedTransport, simulate_connection_loss
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-71")
@@ -227,6 +227,36 @@ def test_replica_that_stops_without_its_broker_does_not_release_the_lease(deploy
         deployment.workers["a"].stop()
     deployment.run_for(3)
     assert second.role == "standby"  # the broker may still hold messages for the lost consumer
+
+
+def test_replica_that_loses_its_broker_during_a_hand_over_does_not_release_the_lease(deployment, monkeypatch):
+    describe_sources(monkeypatch, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    holder = replica_of(first)
+
+    def is_interrupted(gate):
+        return gate is holder._gate and (holder.role == "standby" or holder.client.watch.lease.has_successor)
+
+    monkeypatch.setattr(ConsumerGate, "is_interrupted", property(is_interrupted))
+    first.suspend()
+    deployment.run_until(lambda: first.role == "standby")
+    deployment.run_for(3)
+    assert second.role == "standby"  # the broker may still hold messages for the lost consumer
+
+
+def test_replica_waits_after_a_reconnect_until_the_broker_has_dropped_its_old_consumer(deployment):
+    trigger = deployment.start("a", url=f"{deployment.url}?reconnect=yes")
+    replica = replica_of(trigger)
+    # The embedded broker drops a lost consumer at once, so this one stands in for it.
+    old_consumer = deployment.connection.create_session().create_consumer("orders", selector="customer = 'Grace'")
+    term = replica.client.held.term
+    simulate_connection_loss(replica._gate.present._session.transport)
+    deployment.send([0])
+    deployment.run_until(lambda: replica.client.held.term > term)
+    deployment.run_for(3)
+    assert (deployment.runs, deployment.consumers(), trigger.role) == ([], 1, "active")
+    old_consumer.close()
+    deployment.run_until(lambda: deployment.runs == [("a", 0)])
 
 
 def test_stop_releases_a_lease_that_the_history_has_just_lost(deployment, monkeypatch):
@@ -461,6 +491,35 @@ def test_standby_keeps_an_idle_consumer_if_the_queue_might_purge(deployment, mon
     assert (deployment.consumers(), {name for name, _ in deployment.runs}) == (2, {"a"})
     first.suspend()
     deployment.run_until(lambda: second.role == "active" and deployment.consumers() == 2)
+
+
+def test_hand_over_opens_the_idle_consumer_before_it_closes_the_old_one(deployment, monkeypatch):
+    describe_sources(monkeypatch, needs_consumers=None, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    session = replica_of(first)._gate.session(None)
+    close, remaining = session.close, []
+
+    def close_and_count(deadline):
+        close(deadline)
+        remaining.append(deployment.consumers())
+
+    monkeypatch.setattr(session, "close", close_and_count)
+    first.suspend()
+    deployment.run_until(lambda: second.role == "active")
+    assert remaining == [2]
+
+
+def test_overtaken_replica_takes_nothing_through_the_consumer_that_it_keeps(deployment, monkeypatch):
+    describe_sources(monkeypatch, needs_consumers=None, consumers=None)
+    first, second = (deployment.start(name) for name in "ab")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replica_of(first), "step", lambda: None)
+        deployment.run_until(lambda: second.role == "active")
+    deployment.run_until(lambda: first.role == "standby")
+    deployment.run_for(1)
+    deployment.send(range(6))
+    deployment.run_until(lambda: len(deployment.runs) == 6)
+    assert (deployment.runs, deployment.consumers()) == ([("b", number) for number in range(6)], 2)
 
 
 @pytest.mark.parametrize(

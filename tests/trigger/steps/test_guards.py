@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import fakeredis
 import pytest
 
-from jmsclient import Delivery, IllegalStateError, InDoubtError, NoEffectError, TransientError, TriggerOptions, connect
+from jmsclient import Delivery, IllegalStateError, InDoubtError, Message, NoEffectError, TransientError, TriggerOptions, connect
 from jmsclient.history import RedisHistory
 from jmsclient.history.step_decisions import decide_step
 from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY, REPEAT_WARNING
@@ -127,6 +127,21 @@ def test_dead_letter_that_is_forwarded_under_a_new_id_needs_a_decision(payments)
         connection.send("claims", connection.create_session().create_consumer("errors").receive(TIMEOUT))
         [(parked_id, reason)] = payments.parked().items()
         assert (reason, payments.note(parked_id), payments.calls) == ("step", LOST, ["17"])
+
+
+def test_dead_letter_that_an_outbox_forwards_under_a_derived_uuid_needs_a_decision(payments):
+    worker = payments.worker(payments.handler("plain", ValueError()))
+
+    @worker.trigger("errors", outbox=True)
+    def forward(letter: Message, delivery: Delivery):
+        delivery.send("claims", letter)
+
+    with worker, connect(payments.broker.url) as connection:
+        connection.send("claims", "17")
+        wait_until(lambda: payments.history.in_doubt() or payments.messages("letters"))
+        assert payments.calls == ["17"]
+        [parked] = payments.history.in_doubt()
+        assert (parked.source, parked.reason, payments.note(parked.id)) == ("uuid", "step", LOST)
 
 
 @pytest.mark.parametrize("settings", [{}, {"id_from": "body"}], ids=["uuid", "key"])
