@@ -30,6 +30,7 @@ from jmsclient.testing.fixture.in_doubt import list_parked
 from jmsclient.testing.fixture.jms import CrashScenario, failures_of
 from jmsclient.testing.fixture.waiting import MAX_CLOCK_STEP
 from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE
+from jmsclient.trigger.state.stage import PARKING
 from jmsclient.worker.trigger_records import TriggerRecordKeeper
 from tests.scenarios.explain.configurations import Configuration
 from tests.support.waiting import TIMEOUT, wait_until
@@ -356,7 +357,7 @@ class Rig:
     @property
     def is_parking(self) -> bool:
         running = [item for pipeline in self.trigger.pipelines for item in list(pipeline._parts.in_flight.running.values())]
-        return any(item.parking for item in running)
+        return any(item.stage is PARKING for item in running)
 
     @property
     def is_held_up(self) -> bool:
