@@ -17,8 +17,8 @@ from jmsclient.trigger.execution.call_context import LogContext, TracingMiddlewa
 from jmsclient.trigger.execution.discard_gate import DiscardGate
 from jmsclient.trigger.execution.middleware_chain import MiddlewareChain
 from jmsclient.trigger.execution.timeouts import HandlerTimeout
-from jmsclient.trigger.state.context import StopFlags
 from jmsclient.trigger.state.sentry import ContextKeeper, SentryScope, active_sentry
+from jmsclient.trigger.state.stop import Stop
 
 Execute = Callable[[Job], None]
 ExecuteAsync = Callable[[Job], Awaitable[None]]
@@ -42,13 +42,13 @@ class CallChain:
         *,
         peer: Callable[[], Peer],
         timeout: HandlerTimeout | None,
-        stop_flags: StopFlags | None,
+        stop: Stop | None,
     ) -> None:
         self._declaration = declaration
         self._innermost = execute, execute_async
         self._peer = peer
         self._timeout = timeout
-        self._stop_flags = stop_flags
+        self._stop = stop
         self.rebuild()
 
     def rebuild(self) -> None:
@@ -71,7 +71,7 @@ class CallChain:
         execute = self._declaration.context.isolate(execute)
         if self._timeout is not None:
             execute, execute_async = partial(self._timeout.execute, execute), partial(self._timeout.execute_async, execute_async)
-        if self._stop_flags is not None:
-            gate = DiscardGate(self._stop_flags, execute, execute_async)
+        if self._stop is not None:
+            gate = DiscardGate(self._stop, execute, execute_async)
             execute, execute_async = gate.execute, gate.execute_async
         self.execute, self.execute_async = execute, execute_async

@@ -14,6 +14,7 @@ from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.suspension import HISTORY_EMPTIED, Suspension
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.hold import Hold
+from jmsclient.trigger.state.stop import STOPPING
 from jmsclient.trigger.state.work_item import WorkItem
 
 HOLD_CAUSE = "the history was emptied, so a message that is sent again would run twice"
@@ -38,7 +39,7 @@ class HeldLane:
         During a stop they stand, because only taken messages are claimed then, and `Shutdown` parks those of a held trigger.
         """
         try:
-            return self._hold.update() and not self._context.stop_flags.stopping
+            return self._hold.update() and self._context.stop.phase < STOPPING
         except HistoryUnavailableError:  # `apply` tries again, and reports the outage
             return True
 

@@ -45,7 +45,6 @@ class WindDown:
         self._declaration = context.declaration
         self._in_flight = in_flight
         self._intake = context.intake
-        self._stop_flags = context.stop_flags
         self._demand = context.demand
         self._deferred = deferred
         self._suspension = suspension
@@ -56,7 +55,6 @@ class WindDown:
     def begin(self, requested_at: float, *, drains: bool) -> None:
         """Withdraw the outstanding demand. `drains` is whether the broker can confirm that no message is in transit."""
         self._started_at = requested_at
-        self._stop_flags.winds_down = True
         self._released_before = self._intake.buffer.released
         outstanding_demand = self._intake.buffer.granted
         self._demand.withdraw()

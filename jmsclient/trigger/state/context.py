@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from jmsclient.buffer.intake import Intake, is_non_persistent
+from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.history.trigger_records import TriggerRecord
@@ -15,28 +15,8 @@ from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommand
 from jmsclient.trigger.state.message_log import LogThrottle, MessageLog
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
+from jmsclient.trigger.state.stop import Stop
 from jmsclient.trigger.state.stuck_calls import StuckCalls
-from jmsclient.trigger.state.work_item import WorkItem
-
-
-@dataclass(slots=True)
-class StopFlags:
-    """How far a lane's stop has come. Only `Shutdown` sets `stopping`, `detached` and `discarding`."""
-
-    stopping: bool = False
-    """Whether the trigger is stopping, and so starts no new messages."""
-    winds_down: bool = False
-    """Whether a stop has begun with a `WindDown`."""
-    detached: bool = False
-    """Whether the receiver is closed and all messages are released. Running handlers then only record their results (TR-61)."""
-    skips_retries: bool = False
-    """Whether failures have suspended the stopping trigger, or would have. Taken messages then get one attempt each."""
-    discarding: bool = False
-    """Whether a lane that reads ahead under DELIVER_CURRENT was asked to stop. The thread that asks sets this at once."""
-
-    def discards(self, item: WorkItem) -> bool:
-        """Return whether no further call may start for the message (RA-16)."""
-        return self.discarding and item.parked is None and is_non_persistent(item.arrival)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +33,7 @@ class TriggerContext:
     intake: Intake
     demand: Demand
     log: MessageLog
-    stop_flags: StopFlags
+    stop: Stop
     record: TriggerRecord | None = None
     """What the history has recorded about the trigger. A worker provides it for each trigger with a history."""
     expands_lists: bool = False
@@ -93,7 +73,7 @@ class TriggerContext:
             intake=intake,
             demand=Demand(declaration.name, clock, intake),
             log=MessageLog(declaration, clock, log_throttle),
-            stop_flags=StopFlags(),
+            stop=Stop(),
             record=record,
             expands_lists=expands_lists,
         )

@@ -31,6 +31,7 @@ from jmsclient.testing.fixture.jms import CrashScenario, failures_of
 from jmsclient.testing.fixture.waiting import MAX_CLOCK_STEP
 from jmsclient.trigger.pipeline.suspension import RETRY_FAILURE
 from jmsclient.trigger.state.stage import PARKING
+from jmsclient.trigger.state.stop import STOPPING
 from jmsclient.worker.trigger_records import TriggerRecordKeeper
 from tests.scenarios.explain.configurations import Configuration
 from tests.support.waiting import TIMEOUT, wait_until
@@ -278,7 +279,7 @@ class Rig:
     def request_stop(self) -> None:
         pipelines = self.trigger.pipelines
         self.workers[-1].request_stop()
-        wait_until(lambda: all(pipeline._parts.shutdown._stop_flags.stopping for pipeline in pipelines))
+        wait_until(lambda: all(pipeline._stop.phase >= STOPPING for pipeline in pipelines))
 
     def kill_at(self, step: str) -> None:
         self._steps = self.jms._backend.steps = CrashSteps(0, plan=[step])

@@ -202,7 +202,7 @@ def test_stop_lets_an_async_handler_finish_within_the_grace_period(
     backend.deliver(Q, [message("a", "1"), message("b", "2")])
     assert started.wait(30)
     pipeline = worker.triggers[Q].pipeline
-    call_when(lambda: pipeline._parts.shutdown.requested, proceed.set)
+    call_when(lambda: pipeline._stop.requested, proceed.set)
     report = worker.stop(30.0)
     assert report.clean
     assert (report.triggers[0].finished, len(backend.waiting(Q))) == (1, 1)

@@ -6,6 +6,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from jmsclient.trigger.pipeline.admission import AdmissionControl
+from jmsclient.trigger.state.stop import Stop
 
 pytestmark = pytest.mark.rule("TR-34")
 PARTS = ("claim_batcher", "executor", "sends", "decided", "deferred", "flow_control", "suspension", "shutdown", "groups")
@@ -20,7 +21,7 @@ class Lane:
         self.submitted = []
         parts.context.declaration = Mock(serial=serial, concurrency=3, capacity=3, batch=1, rate_limit=None, batch_wait=0)
         parts.context.rate_limiter = None
-        parts.context.stop_flags = Mock(discarding=False, stopping=False)
+        parts.context.stop = Stop()
         parts.context.intake = Mock(buffered=0, buffer=Mock(checked_out={}), check_out=lambda limit: self.buffer[:limit])
         parts.in_flight = Mock(order_key=None, replacing=False, running={})
         parts.settlements.is_releasing.return_value = False
@@ -32,7 +33,6 @@ class Lane:
         parts.deferred.take = lambda now, limit: []
         parts.flow_control.set_hold_deadlines = list
         parts.suspension.blocks_buffer = False
-        parts.shutdown.requested = False
         parts.groups.awaited_properties = []
         self.admission = AdmissionControl(
             parts.context,
@@ -55,7 +55,7 @@ class Lane:
 
 
 def request_stop(parts):
-    parts.shutdown.requested = True
+    parts.context.stop.requested = True
 
 
 def hold_received(parts):

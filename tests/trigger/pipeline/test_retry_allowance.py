@@ -13,6 +13,7 @@ from jmsclient import Delivery, Retry, TransientError, Worker, connect
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.trigger.state.in_flight import InFlight
+from jmsclient.trigger.state.stop import WINDING_DOWN
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-57")
@@ -254,7 +255,7 @@ def test_waiting_copies_share_the_allowance_and_its_standstill(tmp_path):
 
 def test_wind_down_ends_the_postponement(outage, clock):
     _, worker, retries_after = outage(clock)
-    worker.triggers["t"].pipeline._stop_flags.winds_down = True
+    worker.triggers["t"].pipeline._stop.phase = WINDING_DOWN
     assert retries_after(1) == 2
 
 

@@ -181,7 +181,7 @@ def test_failed_start_of_a_join_runs_the_messages_that_its_first_lane_took(price
 
     @prices.worker.join(["prices?RAALD=YES", "rates"], "or", "key", name="t", non_persistent="read_ahead")
     def store(price: str) -> None:
-        wait_until(lambda: opened and opened[0].lanes[0].pipeline._parts.shutdown.requested)
+        wait_until(lambda: opened and opened[0].lanes[0].pipeline._stop.requested)
         seen.append(price)
 
     monkeypatch.setattr(LanePool, "open", open_only_the_first)

@@ -95,7 +95,7 @@ def test_close_policy_decides_whether_a_stop_runs_or_discards_taken_messages(
         assert started.wait(30)
         wait_until(lambda: broker.messages(Q) == [])
         pipeline = worker.triggers[Q].pipeline
-        call_when(lambda: pipeline._parts.shutdown.requested, proceed.set)
+        call_when(lambda: pipeline._stop.requested, proceed.set)
         (report,) = worker.stop(30.0).triggers
         assert ran == (["1", "2", "3", "4", "5"] if ran_all else ["1"])
         assert report.discarded == (0 if ran_all else 4)

@@ -24,6 +24,7 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend, TestBroker
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.sending.dead_letters import CAPACITY_TIMEOUT, DeadLetterSender
+from jmsclient.trigger.state.stop import STOPPING
 from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
@@ -349,7 +350,7 @@ def test_stop_waits_for_dead_letter_confirmation(
         wait_until(lambda: len(backend.waiting(ERRORS)) == 1)
         pipeline = worker.triggers[Q].pipeline
         worker.request_stop(10.0)
-        wait_until(lambda: pipeline._stop_flags.stopping)
+        wait_until(lambda: pipeline._stop.phase >= STOPPING)
         backend.release_confirmations()
         report = worker.stop(10.0)
     assert report.clean
