@@ -19,6 +19,7 @@ from jmsclient.trigger.decision import (
 )
 from jmsclient.trigger.declaration.binding import can_send
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.delivery import ResolverRequest
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.doubt_notes import DoubtNote, storable_text
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
@@ -32,6 +33,17 @@ NOT_AWAITED_TEXT = (
 def doubts_duplicates(declaration: Declaration) -> bool:
     """Return whether a resolver's Duplicate after a crash could lose outgoing messages, which the trigger does not accept."""
     return can_send(declaration.function) and declaration.on_duplicate is None and declaration.policy != "acknowledge"
+
+
+def resolver_request(declaration: Declaration, item: WorkItem) -> ResolverRequest:
+    return ResolverRequest(
+        id=item.id if item.plain_key is None else item.plain_key[0],
+        source=item.source,
+        trigger=declaration.name,
+        message=item.message,
+        delivery_count=item.arrival.delivery_count,
+        entry=item.entry,
+    )
 
 
 def resolver_decision(context: TriggerContext, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
