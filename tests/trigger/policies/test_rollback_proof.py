@@ -11,6 +11,7 @@ from jmsclient.history import open_history
 from jmsclient.testing import TestBroker
 from jmsclient.transport.contract import Receiver
 from jmsclient.trigger.execution.transaction import HandlerTransaction
+from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-37")
@@ -74,3 +75,9 @@ def test_unidentified_message_is_parked_without_waiting_for_the_lease(run, monke
 @pytest.mark.slow
 def test_resolver_decides_without_waiting_for_the_lease(run):
     assert run(("first", 0.0), resolver=lambda request: Status.IN_DOUBT) == ([], ["resolver"])
+
+
+@pytest.mark.slow
+def test_proof_makes_the_message_new_under_the_run_policy(run, events):
+    assert run(("first", 100.0), ("first", 0.0), lease=0.2, in_doubt="run") == ([(3, True)], [])  # it returns after its lease
+    assert not named(events, "in_doubt")
