@@ -13,6 +13,7 @@ from contextlib import suppress
 from subprocess import CalledProcessError, CompletedProcess, Popen
 from traceback import walk_tb
 
+from jmsclient.history.failures import causes
 from jmsclient.system.signals import STOPPED_EXIT_CODES
 
 SIGNAL_DELAY = 0.25
@@ -23,23 +24,13 @@ _EXIT_CODES = {*STOPPED_EXIT_CODES, *(128 - code for code in STOPPED_EXIT_CODES 
 
 def is_from_stopped_subprocess(error: BaseException) -> bool:
     """Return whether the error, or an error behind it, comes from a subprocess that a stop signal may have ended."""
-    for cause in _causes(error):
+    for cause in causes(error):
         # A pool's process either dies of the signal, or returns a KeyboardInterrupt with the remote traceback as its cause.
         if isinstance(cause, BrokenExecutor) or (isinstance(cause, KeyboardInterrupt) and cause.__cause__ is not None):
             return True
         if any(_exit_code(value) in _EXIT_CODES for value in (cause, *_local_values(cause))):
             return True
     return False
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    pending: list[BaseException | None] = [error]
-    seen = set()
-    while pending:
-        if (cause := pending.pop()) is not None and id(cause) not in seen:
-            seen.add(id(cause))
-            yield cause
-            pending += [cause.__cause__, cause.__context__, *(cause.exceptions if isinstance(cause, BaseExceptionGroup) else ())]
 
 
 def _local_values(error: BaseException) -> Iterator[object]:
