@@ -186,7 +186,7 @@ def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: p
     caplog.set_level(logging.INFO, "jmsclient.worker")
     worker = jmsclient.Worker(f"{peer.url}?{FAST}")
     for name in ("good", "bad"):
-        worker.trigger(name)(print)
+        worker.trigger(name)(lambda: None)
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()

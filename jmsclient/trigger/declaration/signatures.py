@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dis
 import functools
 import inspect
 import sys
@@ -68,22 +67,6 @@ def called_function(function: Callable[..., Any]) -> Any:
     while isinstance(function, functools.partial):
         function = function.func
     return function if inspect.isroutine(function) else getattr(function, "__call__", function)  # noqa: B004
-
-
-def hidden_function(function: Callable[..., Any], depth: int = 10) -> Callable[..., Any] | None:
-    """Return the function to which decorators without `functools.wraps` pass their `*args`, or None if none is found."""
-    code = getattr(called_function(function), "__code__", None)
-    if code is None or not depth or all(step.opname != "CALL_FUNCTION_EX" for step in dis.get_instructions(code)):
-        return None
-    held = list(getattr(function, "__dict__", {}).values())
-    for cell in getattr(function, "__closure__", None) or ():
-        with suppress(ValueError):  # skip a closure variable that is not assigned yet
-            held.append(cell.cell_contents)
-    functions = [value for value in held if (inspect.isfunction(value) or inspect.ismethod(value)) and value is not function]
-    if len(functions) != 1:
-        return None
-    is_wrapper = any(parameter.kind is Parameter.VAR_POSITIONAL for parameter in signature_of(functions[0]).parameters.values())
-    return hidden_function(functions[0], depth - 1) if is_wrapper else functions[0]
 
 
 def with_parameters(function: Callable[..., Any], parameters: list[Parameter], filled: list[Parameter]) -> Callable[..., Any]:

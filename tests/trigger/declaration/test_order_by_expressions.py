@@ -11,7 +11,7 @@ from jmsclient.trigger.declaration.spec import Declaration
 
 
 def key_of(order_by, message):
-    declaration = Declaration(name="t", destination=Queue("q"), function=print, concurrency=2, order_by=order_by)
+    declaration = Declaration(name="t", destination=Queue("q"), function=lambda: None, concurrency=2, order_by=order_by)
     return declaration.order_key_function()(SimpleNamespace(content=message.content, delivery_count=1))
 
 

@@ -121,8 +121,13 @@ def test_batch_handler_and_key_function_keep_their_defaults():
     assert bind_key_function("id_from", lambda message, field="id": message.body[field])(delivery.message) == 1
 
 
-def test_decorator_without_wraps_may_supply_the_arguments_itself():
-    assert bind(without_wraps(lambda: "ran"))(Message("tea"), None) == "ran"
+@pytest.mark.parametrize("handler", [lambda: "ran", lambda *_: "ran"])
+def test_handler_may_take_no_argument(handler):
+    assert bind(handler)(Message("tea"), None) == "ran"
+
+
+def with_fallback(function, fallback=lambda: None):
+    return lambda *arguments: function(*arguments) or fallback()
 
 
 def injected(order: dict, database: Context = Depends(dict)): ...  # noqa: B008
@@ -138,6 +143,8 @@ class Generating:
     [
         (without_wraps(flag), "add @functools.wraps"),
         (without_wraps(without_wraps(flag)), "add @functools.wraps"),
+        (with_fallback(flag), "add @functools.wraps"),
+        (lambda *arguments: None, "name its parameters"),
         (functools.wraps(gap)(lambda order: None), "its decorator does not take its parameters"),
         (with_database, "name 'Context' is not defined"),
         (injected, "handler injected"),
