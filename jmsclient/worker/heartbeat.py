@@ -19,7 +19,7 @@ from cachetools import FIFOCache
 from jmsclient.clock import SYSTEM_CLOCK, monotonic
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
-from jmsclient.history.notices import COMPACT_ENTRIES, HEARTBEATS, NoticeBoard
+from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.worker.error_destinations import record_error_destination
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
@@ -42,14 +42,12 @@ RECORD_INTERVAL = 3600.0
 class HeartbeatRecord(TypedDict):
     """The content of a heartbeat. `answers` maps each recent request's name to its error, or to an empty string on success.
 
-    `reads` lists the optional entry formats that the worker understands. `brokers` has the addresses in its URL, and
-    `outboxes` the triggers whose outboxes it relays from this history.
+    `brokers` has the addresses in the worker's URL, and `outboxes` the triggers whose outboxes it relays from this history.
     """
 
     status: ProcessStatus
     interval: float
     answers: dict[str, str]
-    reads: list[str]
     brokers: list[str]
     outboxes: list[str]
 
@@ -124,7 +122,6 @@ class Heartbeat:
                 status=status_of(self._worker_run),
                 interval=self._interval,
                 answers=dict(self._results),
-                reads=[COMPACT_ENTRIES],
                 brokers=self._brokers,
                 outboxes=self._outboxes(board),
             )

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-COMMITS = {"oldest": "3952ea5", "previous": "9207327c"}
+COMMITS = {"oldest": "3952ea5", "previous": "8677fca9"}
 
 # The oldest release does not support MySQL.
 pytestmark = pytest.mark.parametrize(
