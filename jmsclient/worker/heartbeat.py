@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import math
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
@@ -16,12 +15,13 @@ from typing import TypedDict
 
 from cachetools import FIFOCache
 
-from jmsclient.clock import SYSTEM_CLOCK, monotonic
+from jmsclient.clock import monotonic
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.worker.error_destinations import record_error_destination
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
+from jmsclient.worker.watcher_thread import WatcherThread
 
 REQUESTS = "requests.1"
 """The subject under which operator requests are posted as notices in the history.
@@ -34,7 +34,6 @@ WATCHED_INTERVAL = 1.0
 """Seconds before the first heartbeat, and between heartbeats while a user is viewing a console."""
 STATUS_TTL = 600.0
 """Seconds for which the last status of a killed worker is kept."""
-STOP_TIMEOUT = 1.0
 RECORD_INTERVAL = 3600.0
 """Seconds after which the worker records its error destinations again, because a history may lose notices."""
 
@@ -80,21 +79,18 @@ class Heartbeat:
         self._posted_boards: set[NoticeBoard] = set()
         self._failing_boards: set[NoticeBoard] = set()
         self._recorded_at = -math.inf
-        self._stopped = SYSTEM_CLOCK.wakeup()
-        self._thread = threading.Thread(target=self._run, name="jmsclient-heartbeat", daemon=True)
+        self._thread = WatcherThread(self._run, name="jmsclient-heartbeat")
         if interval and self._boards:
             self._thread.start()
 
     def stop(self) -> None:
-        """Stop the heartbeats and remove the status. Waits at most `STOP_TIMEOUT` for an unresponsive history."""
-        self._stopped.wake()
-        if self._thread.is_alive():
-            self._thread.join(STOP_TIMEOUT)
+        """Stop the heartbeats and remove the status."""
+        self._thread.stop()
 
     def _run(self) -> None:
         watched = [True]
         self._record_error_destinations()
-        while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
+        while self._thread.pause(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._send_heartbeat(board) for board in self._boards]
             self._record_error_destinations()
         for board in self._posted_boards:

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from uuid import uuid4
 
-from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import Destination, Topic, display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit
@@ -22,13 +20,13 @@ from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.owner import is_dead, this_process
 from jmsclient.outbox import Outbox
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.worker.watcher_thread import WatcherThread
 
 CONSUMERS = "consumers.1"
 """The subject of the announcements."""
 TTL = 30.0
 """Seconds for which a worker that was killed on another machine still counts as running."""
 REFRESH_INTERVAL = 10.0
-STOP_TIMEOUT = 1.0
 
 _local_announcements: dict[str, tuple[DocumentHistory, str]] = {}
 """The announcements for histories that have no notices. Only workers that share such an object see each other."""
@@ -188,8 +186,7 @@ class NamespaceGuard:
         self._declarations = declarations
         self._client_id = client_id
         self._announcements: dict[int, Announcement] = {}  # by the `id` of the history
-        self._stopped = SYSTEM_CLOCK.wakeup()
-        self._thread = threading.Thread(target=self._run, name="jmsclient-namespace", daemon=True)
+        self._thread = WatcherThread(self._run, name="jmsclient-namespace")
 
     def start(self) -> None:
         """Raise ConfigurationError if another running service would take this one's messages. Call `stop` in any case."""
@@ -230,13 +227,11 @@ class NamespaceGuard:
             announcement.add(sources)
 
     def stop(self) -> None:
-        """Withdraw the announcements. Waits at most `STOP_TIMEOUT` for an unresponsive history."""
-        self._stopped.wake()
-        if self._thread.is_alive():
-            self._thread.join(STOP_TIMEOUT)
+        """Withdraw the announcements."""
+        self._thread.stop()
 
     def _run(self) -> None:
-        while not self._stopped.wait(REFRESH_INTERVAL):
+        while self._thread.pause(REFRESH_INTERVAL):
             for announcement in list(self._announcements.values()):
                 with suppress(JmsClientError):
                     announcement.post()

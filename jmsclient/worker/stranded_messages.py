@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -24,13 +23,13 @@ from jmsclient.history.suggestions import outbox_command
 from jmsclient.outbox.brokers import brokers_of, is_for
 from jmsclient.outbox.relay import Relay
 from jmsclient.worker.status import process_state
+from jmsclient.worker.watcher_thread import WatcherThread
 
 CHECK_INTERVAL = 60.0
 SIBLING_DELAY = 5.0
 """Seconds before the first check in a child of `--workers`, so that the other children have posted their heartbeats."""
 START_TIMEOUT = 1.0
 """Seconds for which the start waits for the first check, which scans the keys of a Redis."""
-STOP_TIMEOUT = 1.0
 MAX_LIST_LENGTH = 300
 
 
@@ -117,20 +116,16 @@ class StrandedMessageWatch:
         durable = {id(history): history for history in histories if history.durable and history.outbox is not None}
         self._checks = [StrandedMessageCheck(history, relays) for history in durable.values()]
         self._checked = SYSTEM_CLOCK.wakeup()
-        self._stopped = SYSTEM_CLOCK.wakeup()
-        first_delay = SIBLING_DELAY if has_siblings else 0.0
-        self._thread = threading.Thread(target=self._run, args=(first_delay,), name="jmsclient-outbox-watch", daemon=True)
+        self._thread = WatcherThread(lambda: self._run(SIBLING_DELAY if has_siblings else 0.0), name="jmsclient-outbox-watch")
         if self._checks:
             self._thread.start()
             self._checked.wait(0.0 if has_siblings else START_TIMEOUT)
 
     def stop(self) -> None:
-        self._stopped.wake()
-        if self._thread.is_alive():
-            self._thread.join(STOP_TIMEOUT)
+        self._thread.stop()
 
     def _run(self, delay: float) -> None:
-        while not self._stopped.wait(delay):
+        while self._thread.pause(delay):
             for check in self._checks:
                 check.check()
             self._checked.wake()

@@ -23,7 +23,7 @@ def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Calla
     monkeypatch.setattr("jmsclient.operations.console.polled_query.TTL_PER_CPU_SECOND", 0)
     monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 60.0)
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 30.0)
-    monkeypatch.setattr("jmsclient.worker.heartbeat.STOP_TIMEOUT", 30.0)
+    monkeypatch.setattr("jmsclient.worker.watcher_thread.STOP_TIMEOUT", 30.0)
     with ExitStack() as stack:
         yield partial(Shop, stack, tmp_path)
 
