@@ -133,33 +133,34 @@ class SessionScheduler(Generic[S]):
             max_in_use: The number of sessions in use at which no further session starts to poll.
             can_grow: Whether another session may be opened.
         """
-        if self._ties.has_unassigned_groups and not self._keeps_order:
-            self._keeps_order = True
-            self.slow_down()
+        self._update_poll_limits(now, max_in_use)
         draft: _PlanDraft[S] = _PlanDraft(
-            Plan(), demand=demand, now=now, group_size=group_size, max_in_use=max_in_use, keeps_consumers=self._ties.keeps_consumers
+            Plan(),
+            demand=0 if self._would_overtake_rollback() else demand,
+            now=now,
+            group_size=1 if group_size > 1 and self._has_rolled_back_group(now) else group_size,
+            max_in_use=max_in_use,
+            keeps_consumers=self._ties.keeps_consumers,
         )
-        records = self._ledger.records
-        if group_size > 1 and self._has_rolled_back_group(now):
-            draft.group_size = 1  # another rollback would raise the delivery counts of the innocent members again
-        if self._keeps_order and any(record.has_releases for record in records):
-            draft.demand = 0  # a later message would overtake those that are returning to the broker
-        if draft.keeps_consumers:
-            is_opening_consumers = self._prepare_kept_consumers(draft, can_grow=can_grow)
-            if is_opening_consumers:
-                draft.demand = 0  # the first consumers would get all the groups
-        if max_in_use < math.inf or now >= self._reused_until:
-            self._reused = 0
-
-        due = self._review_sessions(draft)
-        if self._keeps_order and any(record.must_close for record in records):
-            draft.demand = 0  # a later message would overtake those that a consumer keeps until it is closed
-
-        start_polls = self._poll_kept_consumers if draft.keeps_consumers else self._poll_as_needed
-        lacks_session = start_polls(draft, due)
+        if not draft.keeps_consumers:
+            lacks_session = self._poll_as_needed(draft)
+        else:
+            lacks_session = self._poll_kept_consumers(draft, can_grow=can_grow)
         if lacks_session and can_grow and self._in_use < max_in_use:
             self._open_session(draft)
         return draft.plan
+
+    def _poll_as_needed(self, draft: _PlanDraft[S]) -> bool:
+        """Finish the sessions that are due, and start as many polls as the backlog needs. Return whether a session is missing."""
+        due = self._review_sessions(draft)
+        for record in self._ledger.free[::-1]:
+            if not self._may_poll(draft.demand) or self._in_use >= draft.max_in_use:
+                break
+            if not record.is_busy:
+                self._poll(draft, record)
+        for record in due:
+            self._finish(draft, record)
+        return self._may_poll(draft.demand) and self._lacks_session(draft.demand, draft.group_size)
 
     def _review_sessions(self, draft: _PlanDraft[S]) -> list[SessionRecord[S]]:
         """Follow up the polls that have ended, and close consumers. Return the sessions whose commit or rollback is due."""
@@ -174,18 +175,24 @@ class SessionScheduler(Generic[S]):
                 draft.plan.consumers_to_close.append(record)
             elif record.state is FINISHING:
                 due.append(record)
+        if self._would_overtake_closing_consumer():
+            draft.demand = 0
         return due
 
-    def _poll_as_needed(self, draft: _PlanDraft[S], due: list[SessionRecord[S]]) -> bool:
-        """Finish the sessions that are due, and start as many polls as the backlog needs. Return whether a session is missing."""
-        for record in self._ledger.free[::-1]:
-            if not self._may_poll(draft.demand) or self._in_use >= draft.max_in_use:
-                break
-            if not record.is_busy:
-                self._poll(draft, record)
-        for record in due:
-            self._finish(draft, record)
-        return self._may_poll(draft.demand) and self._lacks_session(draft.demand, draft.group_size)
+    def _update_poll_limits(self, now: float, max_in_use: float) -> None:
+        """Keep the order from the first unassigned group on, and stop reusing consumers once they are scarce or not needed."""
+        if self._ties.has_unassigned_groups and not self._keeps_order:
+            self._keeps_order = True
+            self.slow_down()
+        if max_in_use < math.inf or now >= self._reused_until:
+            self._reused = 0
+
+    def _would_overtake_rollback(self) -> bool:
+        return self._keeps_order and any(record.has_releases for record in self._ledger.records)
+
+    def _would_overtake_closing_consumer(self) -> bool:
+        """Return whether a poll has to wait for a consumer that may keep earlier messages until it is closed."""
+        return self._keeps_order and any(record.must_close for record in self._ledger.records)
 
     # -- planning after a poll --------------------------------------------------------------------------------------
 
@@ -227,16 +234,11 @@ class SessionScheduler(Generic[S]):
 
     # -- planning while `ConsumerTies` keeps the consumers ----------------------------------------------------------
 
-    def _prepare_kept_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> bool:
-        """Close the surplus consumers, or open the missing ones. Return whether some are still being opened."""
-        if self._keeps_order:
-            owner = owner_of(self._ledger)
-            for record in self._ledger.records:
-                if record is not owner and record.session.consumer is not None:
-                    record.must_close = True
-        elif draft.demand and self._ties.is_spreading(draft.now):
-            return self._spread_consumers(draft, can_grow=can_grow)
-        return False
+    def _close_all_but_owner(self) -> None:
+        owner = owner_of(self._ledger)
+        for record in self._ledger.records:
+            if record is not owner and record.session.consumer is not None:
+                record.must_close = True
 
     def _spread_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> bool:
         """Open the missing sessions, and then their consumers. Return whether any is missing."""
@@ -251,8 +253,13 @@ class SessionScheduler(Generic[S]):
                 draft.plan.consumers_to_open.append(record)
         return bool(unused and missing)
 
-    def _poll_kept_consumers(self, draft: _PlanDraft[S], due: list[SessionRecord[S]]) -> bool:
+    def _poll_kept_consumers(self, draft: _PlanDraft[S], *, can_grow: bool) -> bool:
         """Finish the sessions that are due, poll every free consumer, and add consumers. Return whether a session is missing."""
+        if self._keeps_order:
+            self._close_all_but_owner()
+        elif draft.demand and self._ties.is_spreading(draft.now) and self._spread_consumers(draft, can_grow=can_grow):
+            draft.demand = 0  # the first consumers would get all the groups
+        due = self._review_sessions(draft)
         has_polled_in_vain = any(task.record.is_empty for task in draft.plan.tasks)
         available = [record for record in self._ledger.free if not record.is_busy]
         unused = []
@@ -349,7 +356,7 @@ class SessionScheduler(Generic[S]):
             record.must_close |= self._ties.may_close(occasion, is_empty=record.is_empty)
 
     def _has_rolled_back_group(self, now: float) -> bool:
-        """Return whether members of a rolled back group are still awaited or uncommitted."""
+        """Return whether members of a rolled back group are awaited or uncommitted. Another rollback would raise their counts."""
         return self._awaits_redeliveries(now) or any(record.holds_redelivery for record in self._ledger.records)
 
     def _awaits_redeliveries(self, now: float) -> bool:
