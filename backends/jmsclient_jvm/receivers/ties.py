@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Protocol
 from weakref import WeakSet
@@ -35,6 +36,8 @@ REBALANCING_SPREAD_TIMEOUT = 15.0
 """The same on a queue whose groups would lose their order to a late consumer."""
 LONGEST_POLL = 1.5
 """The seconds to which the polls of idle consumers grow. A stop waits for them, and should take less than two seconds."""
+TIED_AFTER_GROUP = 100
+"""The number of messages that read ahead fetches from one consumer after a message of a group."""
 
 
 class HasConsumer(Protocol):
@@ -79,12 +82,13 @@ class Grouping(Enum):
 # These are module constants for speed, because each message needs them.
 _LIMITED = SourceAccess.LIMITED
 _TIED_GROUPS = (Grouping.KEPT, Grouping.FIXED)
+_NO_GROUP_YET = (Grouping.IGNORED, Grouping.WATCHED)
 
 
 class ConsumerTies:
     """Decides when one trigger's consumers may open and close. The receivers of a pool share one instance. Thread-safe.
 
-    Without `ReceiverSpec.consumers` nothing is ever tied, because an application may need a group's second message before it
+    Without `ReceiverSpec.consumers` no consumer is ever kept, because an application may need a group's second message before it
     settles the first. `holds_back` is whether a consumer takes messages even if it is never polled.
     """
 
@@ -95,6 +99,8 @@ class ConsumerTies:
         self.is_suspended = False
         self.has_unassigned_groups = False
         """Whether groups have arrived that the broker gives to any consumer. Parallel receives could swap their messages."""
+        self.tied_for = 0.0
+        """The number of further messages that read ahead must fetch from one consumer, because of groups or an exclusive queue."""
         self._watches_unassigned_groups = not reserves_groups and self.plan.ordered and spec.concurrency > 1
         self._spec = spec
         self._reserves_groups = reserves_groups
@@ -233,17 +239,22 @@ class ConsumerTies:
     def received(self, content: Content, now: float) -> None:
         """Record a message, before anything is decided about its consumer."""
         self._received_at = now
-        self.notice_unassigned_group(content)
-        if self._reserves_groups and self.grouping not in _TIED_GROUPS and content.properties().get(GROUP_ID) is not None:
+        if self._watches_unassigned_groups:
+            self._notice_unassigned_group(content)
+        elif self._reserves_groups and self.grouping in _NO_GROUP_YET and content.has_property(GROUP_ID):
             if self.grouping is Grouping.WATCHED:
                 self._keep_for_groups(now)
             else:
                 self.grouping = Grouping.DISSOLVED
 
-    def notice_unassigned_group(self, content: Content) -> None:
-        """Update `has_unassigned_groups`. `received` includes this."""
-        if self._watches_unassigned_groups and content.has_property(GROUP_ID):
-            self.has_unassigned_groups = True
+    def fetched_ahead(self, messages: Sequence[Content]) -> None:
+        """Record a poll of read ahead. Its groups tie the consumer only for a while, unless `received` follows."""
+        self.tied_for = max(self.tied_for - len(messages), 0)
+        if self._watches_unassigned_groups:
+            for content in messages:
+                self._notice_unassigned_group(content)
+        elif self._reserves_groups and self.plan.ordered and any(content.has_property(GROUP_ID) for content in messages):
+            self.tied_for = max(self.tied_for, TIED_AFTER_GROUP)
 
     def warn_of_idle_handlers(self, reason: str) -> None:
         """Warn once that the ties keep the trigger below its capacity."""
@@ -251,6 +262,11 @@ class ConsumerTies:
             self._has_warned = True
             text = f"the trigger on {display_name(self._address)} runs fewer handlers or smaller batches than configured: {reason}"
             emit("connection", "consumer_limit", text, level=logging.WARNING, destination=self._address)
+
+    def _notice_unassigned_group(self, content: Content) -> None:
+        if content.has_property(GROUP_ID):
+            self.has_unassigned_groups = True
+            self._watches_unassigned_groups = False
 
     def _keep_for_groups(self, now: float) -> None:
         is_fixed = self._traits.rebalances_groups
