@@ -40,7 +40,24 @@ def test_show_has_all_that_a_decision_needs(jmsclient, history):
     assert r"unfinished, started 1970-01-02 00:00:01 UTC; it ended with TimeoutError: \x1b" in text
     assert "--done for the step pay also needs its result" in text
     steps = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
-    assert steps[0] == {"name": "reserve", "state": "done", "result": "shelf 4", "at": 86400.0, "decided_by": None, "note": None}
+    unset = dict.fromkeys(["decided_by", "note", "lookup_answer"])
+    assert steps[0] == {"name": "reserve", "state": "done", "result": "shelf 4", "at": 86400.0, **unset}
+
+
+@pytest.mark.parametrize(
+    ("fields", "answer"),
+    [
+        ({}, "is yet to be asked"),
+        ({"missing_for": 19.0}, "has found nothing, and can be asked again in 5"),
+        ({"missing_for": 600.0}, "has found nothing, and can be asked again now"),
+        ({"failure": "has failed with ConnectError"}, "has failed with ConnectError"),
+    ],
+)
+def test_show_has_the_lookups_last_answer(jmsclient, history, fields, answer):
+    record(history, pay=TIMED_OUT._replace(after=600.0, **fields))
+    assert f"; its lookup {answer}" in jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    [step] = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
+    assert step["lookup_answer"].startswith(answer)
 
 
 def test_message_runs_once_every_unfinished_step_is_decided(jmsclient, history):

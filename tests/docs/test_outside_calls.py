@@ -9,7 +9,7 @@ from types import ModuleType
 import httpx2
 import pytest
 
-from jmsclient import Delivery, Worker
+from jmsclient import Delivery, Done, NotDone, Worker
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.testing import Jms
 from tests.support.docs import load_block
@@ -56,8 +56,10 @@ def each(name: str, cases: dict[str, object]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize(name, cases.values(), ids=cases.keys())
 
 
-def program(form: str, provider: LateProvider) -> ModuleType:
+def program(form: str, provider: LateProvider, *, has_lookup: bool = False) -> ModuleType:
     module = load_block("docs/howto/outside-calls.md", form, Path.cwd())
+    if form == "with_once.py" and not has_lookup:
+        module.pay = module.pay.__wrapped__
     module.provider.close()
     module.provider = provider.client()
     return module
@@ -187,6 +189,26 @@ def test_step_form_repeats_a_lost_request_only_after_not_done(jms: Jms, history:
     history.decide_step("queue:///orders", "17", done=False, by="operator")
 
     assert (jms.receive("receipts").body, provider.charges) == (ORDER, [17])
+
+
+def test_lookup_completes_a_payment_whose_answer_was_lost(jms: Jms, history: DocumentHistory) -> None:
+    provider = LateProvider(Reaction(503))
+    handle_order(jms, program("with_once.py", provider, has_lookup=True).worker, history)
+    for parked in history.in_doubt():
+        history.decide("queue:///orders", parked.id, "new", by="operator")
+
+    assert (jms.receive("receipts").body, provider.posts) == (ORDER, 1)
+
+
+@pytest.mark.parametrize(("state", "answer"), [("paid", Done()), ("pending", None), ("declined", NotDone()), (None, NotDone())])
+def test_lookup_trusts_only_the_providers_own_answer(state: str | None, answer: object) -> None:
+    provider = LateProvider()
+    provider.states = {17: state} if state else {}
+    provider.failing_lookups = [httpx2.Response(404, text="<html>")]
+    find = program("with_once.py", provider).find
+    with pytest.raises(httpx2.HTTPStatusError):
+        find(ORDER)
+    assert find(ORDER) == answer
 
 
 # -- the stand-in finds a program that breaks the rules ---------------------------------------------------------------

@@ -69,7 +69,7 @@ class LateProvider:
                 raise failure
             return failure
         if order in self._hidden or order not in self.states:
-            return httpx2.Response(404)
+            return httpx2.Response(404, text="no such payment")
         return httpx2.Response(200, text=self.states[order])
 
     def _charge(self, request: httpx2.Request) -> httpx2.Response:

@@ -24,6 +24,7 @@ def _row(step: Step, with_result: bool) -> Json:
         "at": step.at,
         "decided_by": step.decided_by and as_text(step.decided_by),
         "note": step.note and as_text(step.note),
+        "lookup_answer": step.lookup_answer and as_text(step.lookup_answer),
         "needs_result": step.needs_result,
         "has_returned": step.has_returned,
     }

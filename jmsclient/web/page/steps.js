@@ -25,6 +25,7 @@ const describe = (step) =>
 		`${STATES[step.state]}.`,
 		`Started at ${dateTime(step.at)}, ${elapsed(step.at)} ago.`,
 		step.note && `It ${step.note}.`,
+		step.lookup_answer && `Its lookup ${step.lookup_answer}.`,
 		step.result && `Result: ${step.result}.`,
 		step.decided_by && `Decided by ${step.decided_by}.`,
 	]

@@ -2,6 +2,7 @@ import pytest
 
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.pipeline import parked
+from tests.support.lookups import LookedUpPayments
 from tests.support.payments import DurableHistory, Payments
 
 
@@ -15,3 +16,12 @@ def broker(monkeypatch):
 @pytest.fixture
 def payments(broker):
     return Payments(broker, DurableHistory())
+
+
+@pytest.fixture
+def bank(broker):
+    """Payments with a lookup, whose first transfer has an unknown outcome."""
+    bank = LookedUpPayments(broker, DurableHistory())
+    bank.script = [TimeoutError()]
+    bank.send()
+    return bank

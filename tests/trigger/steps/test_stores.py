@@ -8,8 +8,10 @@ import redis
 
 from jmsclient import ConfigurationError, Delivery
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
+from jmsclient.history.step_decisions import is_trusted
 from tests.support.brokers.launching import free_port
 from tests.support.history import KINDS, create_history, mariadb, mysql_url, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.lookups import LookedUpPayments
 from tests.support.payments import Payments
 from tests.support.servers.redis import RedisServer, retry_until
 from tests.support.waiting import wait_until
@@ -36,6 +38,24 @@ def test_step_is_decided_and_skipped(broker, request, tmp_path, kind):
         if kind == "fakeredis":
             history._may_forget = True
         pay_through_a_doubt_and_a_dead_letter(Payments(broker, history))
+
+
+@pytest.mark.parametrize("kind", KINDS[1:])
+def test_lookup_waits_by_the_stores_clock(broker, request, tmp_path, kind):
+    with create_history(kind, request, tmp_path) as history:
+        if kind == "fakeredis":
+            history._may_forget = True
+        history.trust()
+        payments = LookedUpPayments(broker, history)
+        payments.script = [TimeoutError()]
+        payments.send()
+        with payments.worker(payments.handler(after=0.1)):
+            payments.parked()
+            assert not payments.rerun()
+            wait_until(lambda: payments.due_in() == 0)
+            assert payments.rerun()
+        assert (payments.calls, len(payments.questions)) == (["17", "17"], 2)
+        assert (is_trusted(history, "pay"), history.statistics()) == (True, {"completed": 1, "steps": 1})
 
 
 @pytest.mark.real

@@ -1,0 +1,123 @@
+"""Writes a step's result like a body, and reads it back by the return annotation of the step's function.
+
+Rules: TR-87.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, time
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from types import FunctionType, MethodType, SimpleNamespace
+from typing import Any, get_type_hints
+from uuid import UUID
+from weakref import WeakKeyDictionary
+
+from jmsclient.errors import describe_error
+from jmsclient.history.steps import as_stored
+from jmsclient.message.annotations import nested_types
+from jmsclient.message.json_text import has_fields, to_json, values_in
+from jmsclient.message.typed_bodies import body_error, model_converter
+from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan
+
+_TYPES_THAT_JSON_LACKS = (Decimal, UUID, date, time, Enum, set, frozenset)
+
+
+class ResultType:
+    """The result of a step's function. It is plain JSON unless `hint` is a type that a body's field may have."""
+
+    def __init__(self, hint: Any = Any, *, is_declared: bool = True) -> None:
+        self.is_declared = is_declared
+        """Whether the function is annotated to return something."""
+        self._hint = hint
+        self._convert = _converter(hint)
+
+    def write(self, value: object) -> Any:
+        """Return a result's stored form. Raises ValueError if it would not be read back as what it is."""
+        try:
+            return as_stored(value)
+        except ValueError:
+            if self._convert is None:
+                raise
+        try:
+            stored = as_stored(json.loads(to_json(value)))
+            keeps_its_types = _count_typed(self.read(stored)) >= _count_typed(value)
+        except Exception as error:  # a model runs the application's code
+            raise _about_result(error) from error
+        if not keeps_its_types:
+            raise ValueError("it has a type that JSON lacks, and that the function's return annotation does not name")
+        return stored
+
+    def read(self, stored: Any) -> Any:
+        """Return a stored result as the annotated type. Raises ValueError if it does not fit."""
+        if self._convert is None:
+            return as_stored(stored)
+        try:
+            return self._convert(as_stored(stored))
+        except FieldError as error:
+            raise _about_result(body_error(error, self._hint)) from None
+        except Exception as error:  # a model runs the application's code
+            raise _about_result(error) from error
+
+    def read_leniently(self, stored: Any) -> Any:
+        """Like `read`, but pass on plain JSON that the function has returned despite its annotation."""
+        try:
+            return self.read(stored)
+        except ValueError:
+            return as_stored(stored)
+
+
+def _converter(hint: Any) -> Convert | None:
+    if hint is Any:
+        return None
+    problems: list[str] = []
+    convert = FieldPlan(model_converter, problems).converter(hint)
+    return None if problems or bytes in nested_types(hint) else convert
+
+
+def _count_typed(value: object) -> int:
+    return sum(isinstance(part, _TYPES_THAT_JSON_LACKS) or has_fields(part) for part in values_in(value))
+
+
+def _about_result(error: Exception) -> ValueError:
+    return ValueError(describe_error(error).replace("the body", "the result", 1))
+
+
+_UNDECLARED = ResultType(is_declared=False)
+_PLAIN_JSON = ResultType()
+_of_hint = lru_cache(maxsize=256)(ResultType)
+_of_function: WeakKeyDictionary[Callable[..., Any], ResultType] = WeakKeyDictionary()
+
+
+def result_type_of(function: Callable[..., Any]) -> ResultType:
+    """Return the result type that a function's annotation declares."""
+    if isinstance(function, MethodType):
+        function = function.__func__
+    if not isinstance(function, FunctionType):  # other callables may not be hashable
+        return _read_annotation(function)
+    if (result_type := _of_function.get(function)) is None:
+        result_type = _of_function[function] = _read_annotation(function)
+    return result_type
+
+
+def _read_annotation(function: Callable[..., Any]) -> ResultType:
+    try:
+        annotation = inspect.signature(function).return_annotation
+    except (TypeError, ValueError, NameError):
+        return _UNDECLARED
+    if annotation in (None, "None", inspect.Signature.empty):
+        return _UNDECLARED
+    with suppress(Exception):  # an annotation is arbitrary code, and may name a type that only a type checker imports
+        only_result = SimpleNamespace(__annotations__={"return": annotation})
+        return _of_hint(get_type_hints(only_result, _globals_of(function))["return"])
+    return _PLAIN_JSON
+
+
+def _globals_of(function: Callable[..., Any]) -> dict[str, Any]:
+    function = inspect.unwrap(function)
+    return getattr(function if inspect.isroutine(function) else type(function).__call__, "__globals__", {})

@@ -1,0 +1,133 @@
+"""A step's result is written like a body, and read back by its function's annotation."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any, NamedTuple, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+from jmsclient import Delivery, InDoubtError, TransientError
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.rule("TR-87")
+ID = UUID(int=7)
+
+
+@dataclass
+class Receipt:
+    payment: UUID
+    amount: Decimal
+
+
+class Model(pydantic.BaseModel):
+    at: datetime
+
+
+class Struct(msgspec.Struct):
+    amount: Decimal
+
+
+class Pair(NamedTuple):
+    shelf: int
+    item: str
+
+
+class Row(TypedDict):
+    id: int
+
+
+class State(Enum):
+    PAID = "paid"
+
+
+RECEIPT = Receipt(ID, Decimal("19.90"))
+
+
+def result_of(annotation, value):
+    def function():
+        return value
+
+    function.__annotations__["return"] = annotation
+    return Delivery.of("").once("pay", function)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Receipt, RECEIPT),
+        ("list[Receipt] | None", [RECEIPT]),
+        (Receipt | None, None),
+        (Model, Model(at=datetime(2030, 1, 2, tzinfo=UTC))),
+        (Struct, Struct(Decimal("0.10"))),
+        (Pair, Pair(4, "tea")),
+        (UUID, ID),
+        (Decimal, Decimal("1.10")),
+        (State, State.PAID),
+        (set[int], {1, 2}),
+        (dict[int, str], {7: "held"}),
+    ],
+    ids=str,
+)
+def test_typed_result_is_read_back_equal(annotation, value):
+    result = result_of(annotation, value)
+    assert (result, type(result)) == (value, type(value))
+
+
+@pytest.mark.parametrize("annotation", [str, Row, Receipt, bytes, str | UUID, complex, "Unknown", None], ids=str)
+def test_plain_json_passes_under_a_wrong_or_unsupported_annotation(annotation):
+    assert result_of(annotation, {"id": (1, 2)}) == {"id": [1, 2]}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Any, RECEIPT),
+        (dict[str, Any], {"amount": Decimal(1)}),
+        (str, ID),
+        (str | UUID, ID),
+        (bytes, b"a"),
+        (list[UUID], [ID] * 200),
+    ],
+    ids=lambda part: str(part)[:20],
+)
+def test_result_that_would_change_its_type_or_is_too_large_is_not_stored(annotation, value):
+    with pytest.raises(InDoubtError, match="happened, but its result cannot be stored"):
+        result_of(annotation, value)
+
+
+def with_receipt(payments, receipts):
+    def transfer(claim) -> Receipt:
+        return payments.transfer(claim)
+
+    def pay(claim: str, delivery: Delivery):
+        receipts.append(delivery.once("pay", transfer, claim))
+        if delivery.attempt == 1:
+            raise TransientError
+        delivery.send("letters", "sent")
+
+    return pay
+
+
+def test_retry_gets_the_typed_result(payments):
+    payments.script, receipts = [RECEIPT], []
+    payments.send()
+    with payments.worker(with_receipt(payments, receipts)):
+        payments.letters()
+    assert (receipts, payments.calls) == ([RECEIPT, RECEIPT], ["17"])
+
+
+def test_result_from_a_person_is_checked_by_the_worker(payments):
+    payments.script, receipts = [TimeoutError()], []
+    payments.send()
+    with payments.worker(with_receipt(payments, receipts)):
+        payments.parked()
+        payments.decide(done=True, result={"payment": str(ID)})
+        wait_until(lambda: "field 'amount' of Receipt is missing" in (payments.note() or "") and payments.history.in_doubt())
+        payments.decide(done=True, result={"payment": str(ID), "amount": "19.90"})
+        payments.letters()
+    assert (receipts, payments.calls) == ([RECEIPT], ["17"])
