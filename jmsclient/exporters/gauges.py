@@ -9,10 +9,13 @@ from weakref import WeakKeyDictionary
 from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.exporters.totals import HasTriggers
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.trigger.reruns.watch import ParkedCounts, RerunWatch
 from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {
-    "in_doubt.messages": ("{message}", "Parked messages that wait for a decision; may be an estimate above 10,000"),
+    "in_doubt.messages": ("{message}", "Parked messages without a decision, except followers; may be an estimate above 10,000"),
+    "in_doubt.needing_person": ("{message}", "Parked messages that the worker will not finish by itself"),
+    "in_doubt.followers": ("{message}", "Messages that wait in the history behind a parked one with their order key"),
     "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
     "replica.active": ("", "1 in the active replica of a trigger that elects one, and 0 in the others"),
@@ -54,11 +57,19 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
         return None
     with _lock:
         if trigger not in _queries:
-            query = partial(_in_doubt, history, trigger.declaration.name)
+            query = partial(_in_doubt, history, trigger.declaration.name, trigger.reruns)
             _queries[trigger] = CachedQuery(query, max_age=REFRESH_INTERVAL, thread_name="jmsclient-gauges")
         return _queries[trigger].refresh()
 
 
-def _in_doubt(history: DocumentHistory, trigger: str) -> dict[str, float]:
+def _in_doubt(history: DocumentHistory, trigger: str, watch: RerunWatch | None) -> dict[str, float]:
     count = history.count_parked(trigger)
-    return {"in_doubt.messages": count.messages, "in_doubt.oldest": count.oldest}
+    counts = watch.counts(count.messages) if watch and count.messages else ParkedCounts(count.messages, count.messages, 0)
+    if counts is None:  # the worker has just started
+        return {"in_doubt.oldest": count.oldest}
+    return {
+        "in_doubt.messages": counts.in_doubt,
+        "in_doubt.oldest": count.oldest,
+        "in_doubt.needing_person": counts.needing_person,
+        "in_doubt.followers": counts.followers,
+    }

@@ -45,6 +45,8 @@ class Lease:
     """Whether a healthy standby has accepted the holder's offer. This is the only field that a standby writes."""
     follows_failures: bool = False
     """Whether the lease was released because failures had suspended its holder."""
+    is_on_trial: bool = False
+    """Whether unknown outcomes have suspended the holder or its predecessor, and no call has had a known outcome since."""
     awaits_messages: bool = False
     """Whether the holder has requested messages, and its buffer is empty."""
     finished: int = 0

@@ -16,6 +16,7 @@ class WatcherThread(threading.Thread):
     def __init__(self, target: Callable[[], None], *, name: str) -> None:
         super().__init__(target=target, name=name, daemon=True)
         self._stop_request = SYSTEM_CLOCK.wakeup()
+        self.is_stopping = False
 
     def pause(self, seconds: float) -> bool:
         """Wait until the next round is due. Return False at once if `stop` is called."""
@@ -23,6 +24,7 @@ class WatcherThread(threading.Thread):
 
     def stop(self) -> None:
         """End the loop, and wait at most `STOP_TIMEOUT` for it, because its history may not respond."""
+        self.is_stopping = True
         self._stop_request.wake()
         if self.is_alive():
             self.join(STOP_TIMEOUT)

@@ -14,13 +14,12 @@ from cachetools import LRUCache
 
 from jmsclient.destination import Destination
 from jmsclient.errors import DestinationPausedError, JmsClientError, UnsupportedFeatureError
-from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.capabilities import UNIT_OF_ORDER, Capabilities
 from jmsclient.transport.contract import Endpoint
 from jmsclient_jvm.profiles.base import Profile
 from jmsclient_jvm.profiles.urls import jndi_parameters, servers
 from jmsclient_jvm.profiles.weblogic_members import MemberBrowsers, MemberConsumers, QueueMembers, is_pause
 
-UNIT_OF_ORDER = "JMS_BEA_UnitOfOrder"
 TRANSACTION_TIMEOUT = 3600.0
 """The default time in seconds after which WebLogic rolls a transacted session back."""
 _PORTS = {"t3": 7001, "t3s": 7002}

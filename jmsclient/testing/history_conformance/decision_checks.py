@@ -10,7 +10,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.history import Claim, Complete, DocumentHistory, ParkedMessage, Reply, State
-from jmsclient.history.commands import Status
+from jmsclient.history.commands import Decide, Status
 from jmsclient.history.ids import stored_id
 from jmsclient.history.tokens import new_token
 from jmsclient.testing.history_conformance.steps import TRIGGER, rule
@@ -100,6 +100,37 @@ class DecisionChecks:
         history.decide(TRIGGER, "1", Status.DUPLICATE, "bob")
         (parked,) = history.decided(TRIGGER)
         assert (parked.decision, parked.decided_by, parked.envelope) == ("duplicate", "bob", b"\x00whole")
+
+    @rule("TR-88")
+    def test_conditional_decision_applies_only_to_an_undecided_message_of_that_attempt(self, history: DocumentHistory) -> None:
+        def decide(attempt: int) -> bool:
+            return history.exchange([Decide(trigger=TRIGGER, id="1", token="", by="worker", attempt=attempt)])[0].done
+
+        assert not decide(1)
+        _park(history)
+        assert [decide(2), decide(1), decide(1)] == [False, True, False]
+        assert _claim_decided(history, "dead", lease=0.0).done
+        assert not decide(2)  # the run is abandoned
+        history.decide(TRIGGER, "1", Status.DUPLICATE, "ada")
+        assert not decide(2)
+        assert [(parked.decision, parked.decided_by) for parked in history.decided(TRIGGER)] == [("duplicate", "ada")]
+
+    @rule("TR-88")
+    def test_follower_runs_as_its_first_attempt(self, history: DocumentHistory) -> None:
+        history.claim(TRIGGER, "1", token="parker")
+        for _ in range(2):  # the reply may be lost
+            history.park(TRIGGER, "1", token="parker", envelope=b"\x00whole", reason="behind")
+        assert [parked.attempt for parked in history.in_doubt(TRIGGER)] == [0]
+        assert history.exchange([Decide(trigger=TRIGGER, id="1", token="", by="worker", attempt=0)])[0].done
+        assert _claim_decided(history, "w").attempt == 1
+
+    @rule("TR-88")
+    def test_listing_continues_with_the_newly_parked_messages(self, history: DocumentHistory) -> None:
+        _park(history)
+        [first] = history.list_parked_after(TRIGGER, "")
+        assert not list(history.list_parked_after(TRIGGER, first.cursor))
+        _park(history, "2")
+        assert _ids(list(history.list_parked_after(TRIGGER, first.cursor))) == ["2"]
 
     @rule("TR-34")
     def test_parking_again_clears_decision(self, history: DocumentHistory) -> None:

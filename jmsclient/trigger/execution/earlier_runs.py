@@ -6,10 +6,12 @@ Rules: TR-87.
 from __future__ import annotations
 
 import math
+import time
 
 from jmsclient.clock import Clock
-from jmsclient.history.commands import Status
+from jmsclient.history.commands import BEHIND, Status
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import ParkedMessage
 from jmsclient.history.steps import UNFINISHED_TTL
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.trigger.decision import PUT_BACK
@@ -41,6 +43,8 @@ class EarlierRuns:
         item, now = self._item, self._now
         if self._is_first_delivery():
             return None
+        if item.parked is not None and self._is_first_run_of_follower(item.parked):
+            return now - item.parked.age - max(0.0, time.time() - item.parked.read_at)
         if self._is_recorded_from_its_start() and history.seconds_since_loss(self._declaration.name) == math.inf:
             return now - (self._clock.monotonic() - item.started)
         if item.sent_at and self._failure is None:  # a dead letter's timestamp may be that of its requeue
@@ -64,6 +68,10 @@ class EarlierRuns:
         # The claim of a redelivery may have shown that no handler has had it.
         is_unseen = item.claimed and item.status is Status.NEW and not (item.resolved or self._declaration.same_transaction)
         return arrival.delivery_count == 1 or is_unmarked(arrival) or is_unseen
+
+    def _is_first_run_of_follower(self, parked: ParkedMessage) -> bool:
+        """Return whether the message was parked in a line at its first delivery, so that it cannot have run before that."""
+        return (parked.reason, parked.attempt, parked.delivery_count, self._failure) == (BEHIND, 0, 1, None)
 
     def _is_recorded_from_its_start(self) -> bool:
         """Return whether the entry stems from the first delivery. A later one may have created it after the history was emptied."""

@@ -10,7 +10,7 @@ from hashlib import sha256
 from jmsclient.history.commands import DEAD_LETTERED, Claim, Complete
 from jmsclient.trigger.decision import CORRECTED
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.state.effects import ReadEntries, Step, WriteEntries
+from jmsclient.trigger.state.effects import Exchange, ReadEntries, Step
 from jmsclient.trigger.state.work_item import WorkItem
 
 _NO_BODY = sha256(CORRECTED.encode()).digest()
@@ -29,4 +29,4 @@ def take_over_key(declaration: Declaration, item: WorkItem) -> Step:
     trigger, token, ttl = declaration.name, item.token, declaration.history_ttl
     failed_run = None if entry is None else entry.token
     claim = Claim(trigger=trigger, id=id_, source=source, token=token, history_ttl=ttl, body_hash=_NO_BODY, failed_run=failed_run)
-    yield WriteEntries([claim, Complete(trigger=trigger, id=id_, source=source, token=token, history_ttl=ttl, outcome=CORRECTED)])
+    yield Exchange([claim, Complete(trigger=trigger, id=id_, source=source, token=token, history_ttl=ttl, outcome=CORRECTED)])

@@ -9,6 +9,8 @@ from jmsclient.clock import Clock
 from jmsclient.destination import ReadAheadClosePolicy
 from jmsclient.history.trigger_records import TriggerRecord
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.reruns.scope import RerunScope
+from jmsclient.trigger.reruns.watch import RerunWatch
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.demand import Demand
 from jmsclient.trigger.state.history_client import HistoryClient, HistoryCommands
@@ -36,6 +38,8 @@ class TriggerContext:
     stop: Stop
     record: TriggerRecord | None = None
     """What the history has recorded about the trigger. A worker provides it for each trigger with a history."""
+    reruns: RerunWatch | None = None
+    """The trigger's watch, if the worker runs its parked messages again by itself."""
     expands_lists: bool = False
     """Whether the broker copies a message for `a,b` to both queues. On other brokers, that is the name of one queue."""
 
@@ -44,6 +48,11 @@ class TriggerContext:
         """Whether the lane reads ahead under DELIVER_CURRENT."""
         policy = self.declaration.destination.read_ahead_close_policy
         return self.intake.take_on_arrival and policy is ReadAheadClosePolicy.DELIVER_CURRENT
+
+    @property
+    def keeps_lines(self) -> bool:
+        """Whether a parked step holds the later messages of its order key (TR-88)."""
+        return self.reruns is not None and self.reruns.scope is RerunScope.IN_LINE
 
     @classmethod
     def create(
@@ -59,6 +68,7 @@ class TriggerContext:
         shared_calls: SharedHistoryCalls | None = None,
         log_throttle: LogThrottle | None = None,
         record: TriggerRecord | None = None,
+        reruns: RerunWatch | None = None,
         expands_lists: bool = False,
     ) -> TriggerContext:
         """Create a context with its own history client. `worker` is the owner recorded in claims."""
@@ -75,5 +85,6 @@ class TriggerContext:
             log=MessageLog(declaration, clock, log_throttle),
             stop=Stop(),
             record=record,
+            reruns=reruns,
             expands_lists=expands_lists,
         )

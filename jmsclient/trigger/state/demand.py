@@ -31,6 +31,8 @@ class Pause(StrEnum):
     """`Settlements`: the broker is requeueing an ordered message and those behind it."""
     TRANSACTION = auto()
     """`AdmissionControl`: a transaction is open, and its commit would also consume a prefetched message."""
+    LINES = auto()
+    """`LineLimit`: too many messages wait in the history behind parked ones."""
     STOP = auto()
     """`Shutdown`: a stop was requested. This reason is never removed."""
 

@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.tokens import token_factory
+from jmsclient.trigger.reruns.watch import RerunWatch
 from jmsclient.trigger.state.failure_streak import FailureStreak
 from jmsclient.trigger.state.hold import Hold
 from jmsclient.trigger.state.message_log import LogThrottle
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.shared_history_calls import SharedHistoryCalls
 from jmsclient.trigger.state.stuck_calls import StuckCalls
+from jmsclient.trigger.state.trial import Trial
 from jmsclient.trigger.state.work_item import WorkItem
 
 Key = tuple[str | None, str | None]
@@ -159,5 +161,7 @@ class LaneGroup:
     log_throttle: LogThrottle = field(default_factory=LogThrottle)
     history_calls: SharedHistoryCalls | None = None
     hold: Hold | None = None
+    reruns: RerunWatch | None = None
+    trial: Trial = field(default_factory=Trial)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

@@ -7,6 +7,7 @@ import pytest
 
 from jmsclient.trigger.pipeline.admission import AdmissionControl
 from jmsclient.trigger.state.stop import Stop
+from jmsclient.trigger.state.trial import Trial
 
 pytestmark = pytest.mark.rule("TR-34")
 PARTS = ("claim_batcher", "executor", "sends", "decided", "deferred", "flow_control", "suspension", "shutdown", "groups")
@@ -23,7 +24,7 @@ class Lane:
         parts.context.rate_limiter = None
         parts.context.stop = Stop()
         parts.context.intake = Mock(buffered=0, buffer=Mock(checked_out={}), check_out=lambda limit: self.buffer[:limit])
-        parts.in_flight = Mock(order_key=None, replacing=False, running={})
+        parts.in_flight = Mock(order_key=None, replacing=False, running={}, trial=Trial())
         parts.settlements.is_releasing.return_value = False
         parts.claim_batcher = Mock(waiting=self.submitted, submit=self.submitted.extend, submit_parked=self.submitted.extend)
         parts.executor.busy = 0

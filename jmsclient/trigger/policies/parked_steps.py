@@ -1,0 +1,33 @@
+"""Reads a message's steps for the policies, and tells whether the worker will run the message again once it is parked.
+
+Rules: TR-87, TR-88.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from jmsclient.history import steps
+from jmsclient.trigger.reruns.outlook import readable_ledger, seconds_until_rerun
+from jmsclient.trigger.state.context import TriggerContext
+from jmsclient.trigger.state.effects import Effect, ReadEntries
+from jmsclient.trigger.state.work_item import WorkItem
+
+
+def read_ledger(item: WorkItem) -> Generator[Effect, Any, steps.Ledger | None]:
+    """Return the message's ledger, or None if it cannot have one, or a later release has written it."""
+    if (key := item.ledger_key) is None:
+        return None
+    [record] = yield ReadEntries([(key, steps.KIND)])
+    return readable_ledger(record)
+
+
+def will_be_rerun(context: TriggerContext, item: WorkItem) -> Generator[Effect, Any, bool]:
+    """Return whether a message that is about to be parked for its steps needs no person."""
+    if context.reruns is None or context.reruns.scope.excludes_by_group(item.arrival.content):
+        return False
+    is_known = item.ledger is not None and item.ledger.known.token is not None
+    ledger = item.ledger.known if item.ledger is not None and is_known else (yield from read_ledger(item))
+    runs = item.attempt if item.claimed or item.entry is None else item.entry.attempt
+    return ledger is not None and seconds_until_rerun(ledger, runs) is not None

@@ -1,0 +1,243 @@
+"""Later messages of an order key wait behind a parked step, and then run in their order."""
+
+import time
+
+import pytest
+
+from jmsclient import Delivery, InDoubtError, NoEffectError, Retry, Status, TransientNoEffectError, TriggerOptions
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import lines
+from jmsclient.history.commands import Read
+from jmsclient.trigger.pipeline import line_limit
+from tests.support.recorded import named
+
+pytestmark = pytest.mark.rule("TR-88")
+BY_CUSTOMER = {"order_by": "customer", "concurrency": 4}
+LINE = {"a1": "step", "a2": "behind", "a3": "behind"}
+
+
+def of(customer, parcels):
+    return [parcel for parcel in parcels if parcel[0] == customer]
+
+
+@pytest.fixture
+def line(shipping):
+    """A worker without a lookup, whose customer `a` waits for a person."""
+    shipping.script["a1"] = ["late"]
+    shipping.send("a1", "a2", "b1", "a3", "b2")
+    with shipping.worker(lookup=False, **BY_CUSTOMER):
+        shipping.until(lambda: shipping.parked() == LINE and shipping.finished == ["b1", "b2"])
+        yield shipping
+
+
+@pytest.mark.parametrize(
+    "settings", [BY_CUSTOMER, {"ordered": True}, {"ordered": True, "transacted": True}, BY_CUSTOMER | {"outbox": True}], ids=str
+)
+def test_followers_run_in_order_after_the_rerun(shipping, settings):
+    parcels = [f"a{number}" for number in range(6)]
+    shipping.script["a1"] = [TimeoutError()]
+    shipping.answers.clear()
+    shipping.send(*parcels)
+    with shipping.worker(**settings):
+        shipping.until(lambda: list(shipping.parked().values()).count("behind") == 4)
+        shipping.answers.set()
+        shipping.until_finished(6)
+        shipping.send("a6")
+        shipping.until_finished(7)
+    assert shipping.effects == shipping.finished == [*parcels, "a6"]
+    assert [shipping.attempts[parcel] for parcel in parcels[2:]] == [1] * 4
+
+
+def test_batches_keep_each_key_in_order(shipping):
+    def ship(parcels: list[str], deliveries: list[Delivery]):
+        for parcel, delivery in zip(parcels, deliveries, strict=True):
+            try:
+                handler(parcel, delivery)
+            except InDoubtError as error:
+                delivery.fail(error)
+
+    handler = shipping.handler()
+    shipping.script["a1"] = [TimeoutError()]
+    shipping.send("a1", "b1", "a2", "b2", "a3")
+    with shipping.worker(ship, batch=5, **BY_CUSTOMER):
+        shipping.until_finished(5)
+    assert of("a", shipping.effects) == ["a1", "a2", "a3"]
+
+
+def test_followers_are_counted_apart(line):
+    line.polls_pass()
+    assert line.trigger.reruns.counts(3) == (1, 1, 2)
+    assert [line.trigger.counters[name] for name in ("parked", "in_doubt")] == [1, 1]
+
+
+@pytest.mark.parametrize("decision", ["done", "duplicate", "dead letter"])
+def test_followers_run_once_the_head_has_ended(line, decision):
+    if decision == "duplicate":
+        line.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+    elif decision == "done":
+        line.history.decide_step("ship", "a1", done=True, result="a1", by="on call")
+    else:
+        line.script["a1"] = [NoEffectError("no such street")]
+        line.history.decide_step("ship", "a1", done=False, by="on call")
+    line.until(lambda: "a3" in line.finished)
+    assert of("a", line.effects) == ["a1", "a2", "a3"]
+
+
+def test_person_takes_only_one_follower_out_of_its_turn(line):
+    line.history.decide("ship", "a3", Status.NEW, "on call")
+    line.until(lambda: "a3" in line.finished)
+    line.polls_pass()
+    assert line.parked() == {"a1": "step", "a2": "behind"}
+
+
+@pytest.mark.parametrize(("error", "reason"), [(TimeoutError(), "step"), (NoEffectError("refused"), "failed")])
+def test_follower_that_is_parked_again_holds_its_key(shipping, error, reason):
+    shipping.script |= {"a1": ["late"], "a2": [error]}
+    shipping.send("a1", "a2", "a3")
+    with shipping.worker(lookup=False, on_error="redeliver", **BY_CUSTOMER):
+        shipping.until(lambda: shipping.parked() == LINE)
+        shipping.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+        shipping.until(lambda: shipping.parked() == {"a2": reason, "a3": "behind"})
+        shipping.history.clock.skipped += 2 * lines.PARKING_TIMEOUT
+        shipping.polls_pass()
+        assert (shipping.finished, shipping.trigger.reruns.counts(2)) == ([], (1, 1, 1))
+
+
+def test_resend_of_a_follower_is_a_copy(line):
+    line.send("a2")
+    line.until(lambda: line.history.get("ship", "a2").copies == 1)
+    line.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+    line.until(lambda: "a3" in line.finished)
+    assert of("a", line.finished) == ["a2", "a3"]
+
+
+def test_expired_follower_is_dead_lettered(line):
+    line.send("a4", time_to_live=0.3)
+    line.send("a5")
+    line.until(lambda: "a5" in line.parked())
+    expired_at = time.monotonic() + 0.3
+    line.until(lambda: time.monotonic() > expired_at)
+    line.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+    line.until(lambda: "a5" in line.finished)
+    assert [letter.body for letter in line.broker.messages("queue:///errors")] == ["a4"]
+
+
+def test_other_doubts_start_no_line(shipping):
+    def ship(parcel: str, delivery: Delivery):
+        if parcel == "a1":
+            raise InDoubtError("no answer")
+        shipping.finished.append(parcel)
+
+    shipping.send("a1", "a2")
+    with shipping.worker(ship, **BY_CUSTOMER):
+        shipping.until(lambda: shipping.finished == ["a2"])
+
+
+@pytest.mark.parametrize("settings", [{}, {"order_by": "depot", "concurrency": 2}], ids=["default serial", "no key"])
+def test_message_without_a_line_is_overtaken_and_rerun(shipping, settings):
+    shipping.script["a1"] = ["late"]
+    shipping.answers.clear()
+    shipping.send("a1", "a2")
+    with shipping.worker(**settings):
+        shipping.until(lambda: shipping.finished == ["a2"])
+        shipping.answers.set()
+        shipping.until_finished(2)
+
+
+def test_message_that_was_parked_without_a_line_is_not_rerun(shipping):
+    shipping.script["a1"] = ["late"]
+    shipping.send("a1", "a2")
+    with shipping.worker(in_doubt="park", **BY_CUSTOMER):
+        shipping.until(lambda: shipping.finished == ["a2"])
+    shipping.history.clock.skipped += 60
+    with shipping.worker(**BY_CUSTOMER):
+        shipping.polls_pass()
+        assert shipping.trigger.reruns.counts(1).needing_person == 1
+
+
+@pytest.mark.parametrize("settings", [{"in_doubt": "park", **BY_CUSTOMER}, {"concurrency": 4}], ids=str)
+def test_line_outlasts_a_change_of_the_settings(line, settings):
+    line.running.stop()
+    with line.worker(lookup=False, **settings):
+        line.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+        line.until(lambda: of("a", line.finished) == ["a2", "a3"])
+
+
+def test_next_worker_moves_a_line_that_was_left_standing(line):
+    line.running.stop()
+    line.history.complete("ship", "a1", source="uuid", token=line.history.lookup("ship", "a1", source="uuid").token)
+    with line.worker(lookup=False, **BY_CUSTOMER):
+        line.until(lambda: of("a", line.finished) == ["a2", "a3"])
+
+
+def test_followers_whose_line_is_lost_are_not_stranded(line):
+    line.running.stop()
+    line.history.clock.skipped += 2 * lines.UNFINISHED_TTL
+    with line.worker(lookup=False, **BY_CUSTOMER):
+        line.until(lambda: not any(reason == "behind" for reason in line.parked().values()))
+        line.polls_pass()
+    assert [line.attempts[parcel] for parcel in ("a2", "a3")] == [1, 1]
+
+
+@pytest.mark.parametrize("takes_effect", [False, True], ids=["lost request", "lost reply"])
+@pytest.mark.parametrize("cut", range(0, 60, 6))
+def test_order_holds_if_a_call_to_the_history_fails(shipping, monkeypatch, cut, takes_effect):
+    def exchange(commands):
+        if all(isinstance(command, Read) for command in commands) or next(numbers) not in range(cut, cut + 6, 2):
+            return original(commands)
+        if takes_effect:
+            original(commands)
+        raise HistoryUnavailableError("the connection was cut")
+
+    numbers, original = iter(range(1_000_000)), shipping.history.exchange
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.002)
+    monkeypatch.setattr("jmsclient.trigger.steps.writer.RETRY_DELAY", 0.002)
+    shipping.script |= {"a1": [TimeoutError()], "a3": ["late"]}
+    with shipping.worker(**BY_CUSTOMER):
+        monkeypatch.setattr(shipping.history, "exchange", exchange)
+        shipping.send("a1", "a2", "a3", "a4")
+        shipping.until_finished(4)
+    assert shipping.effects == shipping.finished == ["a1", "a2", "a3", "a4"]
+
+
+def test_follower_that_always_fails_reaches_the_delivery_limit(shipping):
+    shipping.script |= {"a1": ["late"], "a2": [TransientNoEffectError("busy")] * 20}
+    shipping.answers.clear()
+    shipping.send("a1", "a2", "a3")
+    breaker = {"retry": Retry(1, first=0.001), "on_retry_failure": "suspend", "monitor": lambda: True}
+    with shipping.worker(max_deliveries=3, options=TriggerOptions(monitor_interval=0.01), **breaker, **BY_CUSTOMER):
+        shipping.until(lambda: "a3" in shipping.parked())
+        shipping.answers.set()
+        shipping.until_finished(2)
+    assert [letter.body for letter in shipping.broker.messages("queue:///errors")] == ["a2"]
+
+
+def test_trigger_stops_receiving_while_too_many_messages_wait(shipping, events, monkeypatch):
+    monkeypatch.setattr(line_limit, "MAX_FOLLOWERS", 5)
+    parcels = [f"a{number}" for number in range(30)]
+    shipping.script["a0"] = ["late"]
+    shipping.send(*parcels)
+    with shipping.worker(lookup=False, prefetch=4, **BY_CUSTOMER):
+        shipping.until(lambda: named(events, "lines_full"))
+        shipping.polls_pass()
+        assert 6 <= len(shipping.parked()) <= 10
+        shipping.history.decide_step("ship", "a0", done=True, result="a0", by="on call")
+        shipping.until_finished(30)
+    assert shipping.finished == parcels
+
+
+@pytest.mark.parametrize("in_doubt", ["park", "run"])
+def test_ordinary_message_costs_no_further_call(shipping, monkeypatch, in_doubt):
+    def ship(delivery: Delivery): ...
+
+    def exchange(commands):
+        if any(command.trigger == "ship" for command in commands):
+            calls.append([type(command).__name__ for command in commands])
+        return original(commands)
+
+    calls, original = [], shipping.history.exchange
+    with shipping.worker(ship, in_doubt=in_doubt, **BY_CUSTOMER):
+        monkeypatch.setattr(shipping.history, "exchange", exchange)
+        shipping.send("a1")
+        shipping.until(lambda: shipping.trigger.counters["completed"])
+    assert calls == [["Read", "Claim"] if in_doubt == "run" else ["Claim"], ["Complete"]]

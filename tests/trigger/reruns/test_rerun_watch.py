@@ -1,0 +1,140 @@
+"""`RerunWatch` finds the due messages among many that need a person, and reads little while nothing changes."""
+
+import pytest
+
+from jmsclient import Status
+from jmsclient.history.memory import MemoryHistory
+from jmsclient.history.steps import Ledger, StoredStep
+from jmsclient.testing import ManualClock
+from jmsclient.trigger.reruns import watch
+from jmsclient.trigger.reruns.scope import RerunScope
+from jmsclient.trigger.reruns.watch import SLOW_POLL, RerunWatch
+
+pytestmark = pytest.mark.rule("TR-88")
+
+
+class CountingHistory(MemoryHistory):
+    durable = True
+    reads = 0
+    loss = None
+
+    def lookup_many(self, trigger, ids):
+        self.reads += len(ids)
+        return super().lookup_many(trigger, ids)
+
+    def list_parked_after(self, trigger, after):
+        for parked in super().list_parked_after(trigger, after):
+            self.reads += 1
+            yield parked
+
+    def lost_at(self, trigger):
+        return self.loss
+
+
+class Scene:
+    def __init__(self):
+        self.clock = ManualClock()
+        self.history = CountingHistory(clock=self.clock)
+        self.watch = RerunWatch(self.history, "t", RerunScope.ALL, self.clock)
+
+    def park(self, key, state="started", reason="step"):
+        self.record(key, state)
+        self.history.park("t", key, source="uuid", token=key, envelope=b"", reason=reason)
+
+    def record(self, key, state):
+
+        ledger = Ledger.of(self.history.lookup("t", key, source="steps"))
+        self.history.exchange([ledger.with_step("book", StoredStep(state, 1.0)).replacement("t", key)])
+
+    def poll(self, count=1):
+        self.history.reads = 0
+        for _ in range(count):
+            self.clock.advance(5)
+            self.watch.poll()
+        return self.history.reads
+
+    @property
+    def decided(self):
+        return [parked.id for parked in self.history.decided("t")]
+
+    def counts(self):
+        return self.watch.counts(self.history.count_parked("t").messages)
+
+
+@pytest.fixture
+def crowded(monkeypatch):
+    monkeypatch.setattr(watch, "PAGE_SIZE", 10)
+    monkeypatch.setattr(watch, "MAX_PAGES", 3)
+    monkeypatch.setattr(watch, "MAX_RELISTED", 2)
+    scene = Scene()
+    for number in range(50):
+        scene.park(f"stuck {number}")
+    return scene
+
+
+def test_due_message_is_found_behind_many_that_need_a_person(crowded):
+    crowded.park("due", "done")
+    crowded.poll()
+    assert (crowded.decided, crowded.counts()) == ([], None)
+    crowded.poll()
+    assert (crowded.decided, crowded.counts()) == (["due"], (50, 50, 0))
+
+
+def test_idle_watch_reads_a_few_messages_only(crowded):
+    crowded.poll(2 * SLOW_POLL)
+    assert crowded.poll(SLOW_POLL) == 2 * watch.IDLE_CHECKS
+
+
+def test_message_that_another_process_has_parked_is_found(crowded):
+    crowded.poll(SLOW_POLL)
+    crowded.park("due", "done")
+    crowded.poll(SLOW_POLL + 1)
+    assert crowded.decided == ["due"]
+
+
+def test_result_that_another_process_has_recorded_is_found_in_turn(crowded):
+    crowded.poll(SLOW_POLL)
+    crowded.record("stuck 49", "done")
+    crowded.poll(26 * SLOW_POLL)
+    assert crowded.decided == ["stuck 49"]
+
+
+def test_change_of_the_trust_has_all_messages_examined_again(crowded):
+    crowded.poll(SLOW_POLL)
+    crowded.record("stuck 49", "done")
+    crowded.history.loss = "trusted"
+    crowded.poll(2)
+    assert crowded.decided == ["stuck 49"]
+
+
+def test_count_follows_the_decisions_of_a_person(crowded):
+    crowded.poll(SLOW_POLL)
+    assert crowded.counts() == (50, 50, 0)
+    crowded.history.decide("t", "stuck 49", Status.DUPLICATE, "on call")
+    crowded.history.decide("t", "stuck 48", Status.DUPLICATE, "on call")
+    crowded.history.claim("t", "soon", source="uuid", token="soon", lease=0.0)
+    for _ in range(20):
+        crowded.history.claim("t", "soon", source="uuid", lease=0.0, take_over=True)
+    crowded.park("soon", "done")  # its 21 runs delay its rerun
+    crowded.counts()
+    crowded.poll(5)
+    assert crowded.counts() == (49, 48, 0)
+
+
+def test_watch_counts_more_messages_than_it_remembers(crowded, monkeypatch):
+    monkeypatch.setattr(watch, "MAX_REMEMBERED", 10)
+    crowded.poll(SLOW_POLL)
+    assert crowded.counts() == (50, 50, 0)
+    for number in range(46):
+        crowded.history.decide("t", f"stuck {number}", Status.DUPLICATE, "on call")
+    crowded.counts()
+    crowded.poll(3)
+    assert crowded.counts() == (4, 4, 0)
+
+
+@pytest.mark.parametrize("reason", ["timeout", "handler", "abandoned", "failed"])
+def test_other_reasons_need_a_person(reason):
+    scene = Scene()
+    scene.park("1", "done", reason)
+    scene.poll(SLOW_POLL)
+    assert (scene.decided, scene.counts()) == ([], (1, 1, 0))
