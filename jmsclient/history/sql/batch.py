@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import compress, groupby
 from typing import Any, cast
@@ -17,6 +17,7 @@ from jmsclient.history.sql.dialect import Write, dialect_of
 from jmsclient.history.sql.drivers import Driver
 from jmsclient.history.sql.outbox import SqlOutbox
 from jmsclient.history.sql.rows import Key, from_row
+from jmsclient.history.sql.side_reads import SideReads
 
 
 @dataclass
@@ -49,17 +50,18 @@ class EntryBatch:
         """
         replies: list[Reply | None] = [None] * len(commands)
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
+        reads = SideReads(self._namespace, commands)
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
-            # Skip the fast paths below, because they would claim any id that has no entry.
-            self._dialect.lock(self._driver, self._namespace, commands)
-        elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
-            replies = [self._dialect.claim_new(self._driver, self._key(claim), claim, self._offset)]
-        else:
-            replies = self._dialect.lock_and_upsert(self._driver, self._namespace, commands, self._offset)
-        changed = [reply is not None for reply in replies]
-        if not all(changed):
-            remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
-            now = self._load(list(remaining.values()))
+            # Skip the fast paths, because they would claim any id that has no entry.
+            self._dialect.lock(self._driver, self._namespace, reads.others)
+        elif not reads.keys:
+            replies = self._dialect.upsert(self._driver, self._namespace, commands, self._offset)
+        elif reads.others:
+            replies, are_absent = self._dialect.upsert_and_probe(self._driver, self._namespace, reads, self._offset)
+            replies = reads.merge(replies, are_absent=are_absent)
+        changed = [reply is not None and reply.done for reply in replies]
+        if remaining := {index: self._key(commands[index]) for index, reply in enumerate(replies) if reply is None}:
+            now = self._load(list(remaining.values()), side_reads=set(reads.keys))
             for index, key in remaining.items():
                 replies[index], changed[index] = self._apply(key, commands[index], now, since_loss)
             if self._writes:
@@ -110,11 +112,13 @@ class EntryBatch:
     def _key(self, command: Command) -> Key:
         return (self._namespace, command.trigger, command.source, command.id)
 
-    def _load(self, keys: Sequence[Key]) -> float:
-        """Prepare to read these entries, and return the store's time."""
+    def _load(self, keys: Sequence[Key], side_reads: Collection[Key] = ()) -> float:
+        """Prepare to read these entries, and return the store's time. Of the `side_reads`, only a claim needs its renewal."""
         if self._dialect.has_server:
-            renewal_keys = map(tables.renewal_key, keys) if self._reads_renewals else ()
+            renewal_keys = [tables.renewal_key(key) for key in keys if key not in side_reads] if self._reads_renewals else ()
             self._rows.update(self._dialect.read(self._driver, [*keys, *renewal_keys]))
+            if claimed := [key for key in side_reads if (row := self._rows.get(key)) and row.state is State.PROCESSING]:
+                self._load(claimed)
         return self._store_clock.now(self._driver)
 
     def _apply(self, key: Key, command: Command, now: float, since_loss: float) -> tuple[Reply, bool]:

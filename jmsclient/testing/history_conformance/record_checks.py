@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from jmsclient.history import DocumentHistory, Entry, Read, Replace, Reply, State
+from jmsclient.history import Claim, CommandBatch, DocumentHistory, Entry, Read, Replace, Reply, State
 from jmsclient.testing.history_conformance.steps import TRIGGER
 
 KIND = "steps"
@@ -68,6 +68,23 @@ class RecordChecks:
         reads = [Read(trigger=TRIGGER, id="m", source=source, token="") for source in (KIND, "uuid", "key")]
         record, entry, missing = (reply.entry for reply in records.exchange(reads))
         assert (version(record), entry and entry.state, missing) == (("mine", b"value"), State.PROCESSING, None)
+
+    @pytest.mark.parametrize("ids", [["m"], ["m", "n", "o", "p", "q"]], ids=["one", "several"])
+    @pytest.mark.parametrize("stored", [None, "m", "other"])
+    def test_batch_of_reads_travels_with_claims(self, records: DocumentHistory, ids: list[str], stored: str | None) -> None:
+        if stored:
+            write(records, "mine", b"value", id=stored)
+        reads = CommandBatch(Read(trigger=TRIGGER, id="", source=KIND, token=""), ids, [""] * len(ids))
+        claims = CommandBatch(Claim(trigger=TRIGGER, id="", token=""), ids, ids)
+        before, claimed, after = records.begin([reads, claims, reads]).replies()
+        expected = [("mine", b"value") if id_ == stored else None for id_ in ids]
+        assert [version(reply.entry) for reply in before] == [version(reply.entry) for reply in after] == expected
+        assert [(reply.done, reply.entry, reply.attempt) for reply in claimed] == [(True, None, 1)] * len(ids)
+
+    def test_read_sees_the_earlier_commands_of_its_exchange(self, records: DocumentHistory) -> None:
+        reading = Read(trigger=TRIGGER, id="m", source=KIND, token="")
+        before, _, after = records.exchange([reading, replacement("mine", b"value"), reading])
+        assert (version(before.entry), version(after.entry)) == (None, ("mine", b"value"))
 
     def test_missing_record_is_not_replaced(self, records: DocumentHistory) -> None:
         reply = write(records, "mine", b"refused", "lost")

@@ -63,7 +63,7 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
 
         return self.as_owner(begin)
 
-    def commit_alone(self, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+    def commit_alone(self, name: str, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
         if self.in_transaction:
             return None
         prepared = self.connection.info

@@ -48,8 +48,11 @@ class PostgresqlDriver(Driver):
         """Run the first statements of a handler's transaction, and return its isolation level."""
         return str(self.script([*statements, SHOW_ISOLATION], values).rows[0][0])
 
-    def commit_alone(self, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
-        """Run a frequent statement at READ COMMITTED and commit, in one round trip. Return its rows, or None if it has not run."""
+    def commit_alone(self, name: str, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+        """Run a frequent statement at READ COMMITTED and commit, in one round trip. Return its rows, or None if it has not run.
+
+        The driver may prepare the statement as `name`.
+        """
         return None
 
     def commit_with(self, statement: str, values: Sequence[Any]) -> bool:

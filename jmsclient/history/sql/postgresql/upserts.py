@@ -18,7 +18,7 @@ from typing import Any
 
 from jmsclient.history.commands import VERSION, Claim, Command, Complete, Replace, Reply, State
 from jmsclient.history.sql.drivers import TIMEOUT_MARGIN
-from jmsclient.history.sql.rows import COLUMNS
+from jmsclient.history.sql.rows import COLUMNS, Key
 from jmsclient.history.sql.statements import ALL_COLUMNS, UNPARK, WRITE
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
@@ -73,6 +73,11 @@ LOCK_AND_COMPLETE = f"""WITH written AS ({_UPSERT.format("CAST(? AS float8) + 0 
 READ = f"""SELECT position, entry.* FROM json_array_elements(?) WITH ORDINALITY AS keys (key, position), LATERAL (
     SELECT {COLUMNS} FROM jmsclient_entries
     WHERE namespace = key->>0 AND trigger_id = key->>1 AND source = key->>2 AND id = key->>3 LIMIT 1) AS entry"""
+# This adds a row without an id to an upsert's result if one of the keys has an unexpired entry.
+_PROBE = """UNION ALL SELECT NULL, 0, 0 WHERE EXISTS (SELECT FROM json_array_elements(?) AS keys (key), LATERAL (
+    SELECT expires_at FROM jmsclient_entries
+    WHERE namespace = key->>0 AND trigger_id = key->>1 AND source = key->>2 AND id = key->>3 LIMIT 1) AS entry
+    WHERE expires_at > date_part('epoch', clock_timestamp()) + CAST(? AS float8))"""
 _ROWS = f"SELECT {ALL_COLUMNS} FROM json_populate_recordset(CAST(NULL AS jmsclient_entries), ?)"
 _WRITE_MANY = re.sub(r"VALUES \(.*?\)", _ROWS, WRITE)
 _UNPARK_MANY = UNPARK.replace(" id = ?", " id = ANY(ARRAY(SELECT json_array_elements_text(?)))")
@@ -104,6 +109,22 @@ def upsert_statement(namespace: str, commands: Sequence[Command], clock_offset: 
     if len(replacements) == len(commands):
         return _REPLACE, (values[0], clock_offset, records)
     return _UPSERT_AND_REPLACE, (*values, clock_offset, records)
+
+
+def with_probe(upsert: str, values: Sequence[Any], keys: Sequence[Key], clock_offset: float) -> tuple[str, tuple[Any, ...]]:
+    """Extend an upsert and its values, so that `has_found` tells from its rows whether one of the keys has an entry."""
+    query = upsert if upsert.startswith("WITH") else f"WITH written AS ({upsert}) TABLE written"
+    return f"{query} {_PROBE}", (*values, keys_as_json(keys), clock_offset)
+
+
+def has_found(rows: Sequence[Any]) -> bool:
+    """Return whether the statement of `with_probe` has found an entry."""
+    return any(row[0] is None for row in rows)
+
+
+def keys_as_json(keys: Sequence[Key]) -> str:
+    """Return the value for `READ`."""
+    return to_json([list(map(escape, key)) for key in keys])
 
 
 def upsert_replies(commands: Sequence[Command], rows: Sequence[Any]) -> list[Reply | None]:
