@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from jmsclient.errors import IllegalStateError, SendError, UnsupportedFeatureError
 from jmsclient.events import emit
 from jmsclient.message import PlainContent
-from jmsclient.testing.scripted.state import Confirmation, Counted, ScriptedMessage, ScriptedTransaction
+from jmsclient.testing.scripted.state import Confirmation, ScriptedMessage, ScriptedTransaction
 from jmsclient.transport.contract import ACCEPT, Arrival, Outcome, Receipt, Receiver, ReceiverSpec, Sender, Sink, Verb
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class ScriptedReceiver(Receiver):
         with self.state.lock:
             self.detach()
             if self.transport.capabilities.close_returns_unsettled == "at_close":
-                self.requeue(counted=Counted.SEEN)
+                self.requeue(counted=True)
         self.transport.wake_all()
 
     def close_by_peer(self, error: Exception | None) -> None:
@@ -110,7 +110,7 @@ class ScriptedReceiver(Receiver):
             if not self.open:
                 return
             self.detach()
-            self.requeue(counted=Counted.SEEN)
+            self.requeue(counted=True)
         self.sink.closed(error)
         self.transport.wake_all()
 
@@ -164,13 +164,16 @@ class ScriptedReceiver(Receiver):
         if self in self.transport.receivers:
             self.transport.receivers.remove(self)
 
-    def requeue(self, *, counted: Counted) -> None:
-        """Requeue the unsettled messages. The caller holds the state's lock."""
+    def requeue(self, *, counted: bool) -> None:
+        """Requeue the unsettled messages. The caller holds the state's lock.
+
+        If `counted` is true, the delivery count rises for the messages that the application has seen, or as `counts_unseen` says.
+        """
         transaction = self.session.transaction
         for tag, (message, arrival) in self.unsettled.items():
             if transaction is not None and tag in transaction.accepted:
                 continue
-            self.state.queues.requeue(message, counted=counted.includes(arrival))
+            self.state.queues.requeue(message, counted=counted and (arrival.handed_over or self.transport.counts_unseen))
         self.unsettled.clear()
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal
 from jmsclient.destination import Destination, Queue, display_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsclient.testing.scripted.links import ScriptedReceiver, ScriptedSender
-from jmsclient.testing.scripted.state import Counted, ScriptedTransaction
+from jmsclient.testing.scripted.state import ScriptedTransaction
 from jmsclient.transport.contract import Receiver, ReceiverSpec, Sender, Sink, TransportSession
 
 if TYPE_CHECKING:
@@ -124,11 +124,11 @@ class ScriptedSession(TransportSession):
                 self.transport.sessions.remove(self)
             for receiver in self.receivers:
                 receiver.detach()
-                receiver.requeue(counted=Counted.SEEN)
-            self._undo(counted=Counted.SEEN)
+                receiver.requeue(counted=True)
+            self._undo(counted=True)
         self.transport.wake_all()
 
-    def lose(self, counted: Counted) -> None:
+    def lose(self, counted: bool) -> None:
         """Handle the loss of the connection. The caller holds the state's lock."""
         self.open = False
         for receiver in self.receivers:
@@ -136,6 +136,6 @@ class ScriptedSession(TransportSession):
             receiver.requeue(counted=counted)
         self._undo(counted)
 
-    def _undo(self, counted: Counted) -> None:
+    def _undo(self, counted: bool) -> None:
         if self.transaction is not None:
-            self.transaction.roll_back(self.transport.state.queues, counted=counted)
+            self.transaction.roll_back(self.transport.state.queues, counted=counted, counts_unseen=self.transport.counts_unseen)

@@ -10,7 +10,6 @@ import threading
 from bisect import insort
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import Enum, auto
 
 from jmsclient.clock import Wakeup
 from jmsclient.errors import ConfigurationError
@@ -19,17 +18,6 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Arrival, Outcome, Verb
 
 ERROR_DESTINATION = "queue:///scripted.error"
-
-
-class Counted(Enum):
-    """The requeued messages whose delivery count rises. `SEEN` are those that the application has received."""
-
-    NONE = auto()
-    SEEN = auto()
-    ALL = auto()
-
-    def includes(self, arrival: Arrival) -> bool:
-        return self is Counted.ALL or (self is Counted.SEEN and arrival.handed_over)
 
 
 class ScriptedTransaction:
@@ -48,10 +36,10 @@ class ScriptedTransaction:
             queues.put(address, content)
         self._clear()
 
-    def roll_back(self, queues: Queues, *, due: float = 0.0, counted: Counted = Counted.SEEN) -> None:
+    def roll_back(self, queues: Queues, *, due: float = 0.0, counted: bool = True, counts_unseen: bool = False) -> None:
         """Discard the sent messages, and requeue the accepted messages for delivery at the monotonic time `due`."""
         for message, arrival in self.accepted.values():
-            queues.requeue(message, counted=counted.includes(arrival), due=due)
+            queues.requeue(message, counted=counted and (arrival.handed_over or counts_unseen), due=due)
         self._clear()
 
     def _clear(self) -> None:

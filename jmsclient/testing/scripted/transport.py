@@ -18,7 +18,7 @@ from jmsclient.errors import (
 )
 from jmsclient.testing.scripted.links import ScriptedReceiver
 from jmsclient.testing.scripted.session import ScriptedSession
-from jmsclient.testing.scripted.state import Confirmation, Counted, ScriptedState, ScriptedTransaction
+from jmsclient.testing.scripted.state import Confirmation, ScriptedState, ScriptedTransaction
 from jmsclient.transport.contract import (
     Endpoint,
     Peer,
@@ -29,7 +29,6 @@ from jmsclient.transport.contract import (
 
 JOIN_TIMEOUT = 5.0
 """Seconds that a closing transport waits for its thread to exit."""
-COUNTED_AFTER_LOSS = {"raised": Counted.ALL, "unspecified": Counted.SEEN, "not_raised": Counted.NONE}
 
 
 class ScriptedTransport(Transport):
@@ -56,6 +55,11 @@ class ScriptedTransport(Transport):
         self._thread.start()
 
     # -- the thread -------------------------------------------------------------------------------------------------
+
+    @property
+    def counts_unseen(self) -> bool:
+        """Whether the connection is lost, and that raises the count of a message that was only buffered."""
+        return self.failure is not None and self.capabilities.count_after_loss == "raised"
 
     def wake(self) -> None:
         self._wakeup.wake()
@@ -151,7 +155,7 @@ class ScriptedTransport(Transport):
             if self.failure is not None:
                 return
             self.failure = ConnectionLostError(str(error))
-            counted = COUNTED_AFTER_LOSS[self.capabilities.count_after_loss]
+            counted = self.capabilities.count_after_loss != "not_raised"
             for session in self.sessions:
                 session.lose(counted)
             self._fail_unconfirmed(error)
