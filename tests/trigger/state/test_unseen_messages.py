@@ -12,8 +12,8 @@ from jmsclient.history.redis.store import RedisHistory
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from jmsclient.testing.scripted.state import Counted, Queues
-from jmsclient.testing.scripted.transport import COUNTED_AFTER_LOSS
+from jmsclient.testing.scripted.state import Queues
+from jmsclient.testing.scripted.transport import ScriptedTransport
 from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from tests.support.environment import needs_lua
@@ -36,7 +36,7 @@ def deliver_elsewhere_in_between(monkeypatch):
 
 
 def count_although_unspecified(monkeypatch):
-    monkeypatch.setitem(COUNTED_AFTER_LOSS, "unspecified", Counted.ALL)
+    monkeypatch.setattr(ScriptedTransport, "counts_unseen", True)
 
 
 class Shop:
@@ -87,9 +87,9 @@ def test_buffered_messages_run_only_if_the_loss_explains_their_count(monkeypatch
         assert shop.worker.triggers[Q].counters["in_doubt"] == 4 - len(expected)
 
 
-@pytest.mark.parametrize("counted", [Counted.ALL, Counted.SEEN])
+@pytest.mark.parametrize("counted", [True, False])
 def test_second_loss_repeats_no_started_message_and_doubts_no_other(backend, monkeypatch, counted):
-    monkeypatch.setitem(COUNTED_AFTER_LOSS, "raised", counted)  # a broker may know which messages were only buffered
+    monkeypatch.setattr(ScriptedTransport, "counts_unseen", counted)  # a broker may know which messages were only buffered
     with (shop := Shop(backend)).worker:
         backend.deliver(Q, list("abc"))
         shop.lose_link(running="a", buffered=2)
