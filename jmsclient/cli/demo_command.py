@@ -8,7 +8,11 @@ import click
 @click.command(short_help="See that no message is handled twice, and none is lost.")
 @click.option("--seed", type=click.IntRange(min=0), metavar="N", help="Random seed. Give the printed seed to repeat a run.")
 @click.option("--broker", metavar="URL", help="Broker URL, such as amqp://user:secret@host:5672. Default: embedded.")
-@click.option("--history", metavar="URL", help="History URL, such as redis://localhost. Default: a SQLite file.")
+@click.option(
+    "--history",
+    metavar="URL",
+    help="History URL, such as redis://localhost for redis-server --appendonly yes. Default: a SQLite file.",
+)
 @click.option(
     "--keep", type=click.Path(file_okay=False), metavar="FOLDER", help="Keep the store, history, ledger and journal in this folder."
 )

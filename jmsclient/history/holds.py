@@ -18,6 +18,9 @@ class HoldStore(Protocol):
     def generation(self, trigger: str) -> bytes | None:
         """Return a value that changes whenever a hold may begin, as of the last response, or None before that. Does not block."""
 
+    def triggers(self) -> dict[str, bool]:
+        """Return each trigger that was held since the last emptying, and whether it still is. Raises HistoryUnavailableError."""
+
     def update(self, trigger: str, known: bytes | None, history_ttl: float, *, resume: bool) -> HoldState:
         """Hold the trigger if the store was emptied since the generation `known`, or if another trigger has found it emptied.
 

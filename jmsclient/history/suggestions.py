@@ -34,19 +34,28 @@ def outbox_command(words: str, database: DocumentHistory) -> str:
     return f"`{command_line(' '.join([words, *arguments]))}`{note}"
 
 
-def trust_command(display_url: str | None) -> str:
+def resume_command(history: DocumentHistory, trigger: str) -> str:
+    """Return the command that ends a trigger's hold, in the same form as `entry_command`."""
+    url, note = _url_argument(history.display_url)
+    name = quote_argument(display_name(trigger), "TRIGGER")
+    arguments = ["--namespace", quote_argument(history.namespace, "NAMESPACE"), *(("--history", url) if url else ())]
+    arguments = [*arguments, "--", name] if display_name(trigger).startswith("-") else [name, *arguments]
+    return f"`{command_line(' '.join(['triggers resume', *arguments]))}`{note}"
+
+
+def trust_command(display_url: str | None, *, may_forget: bool = False) -> str:
     """Return the command that declares a history complete, in the same form as `entry_command`."""
-    url, note = _url_argument(display_url)
+    url, note = _url_argument(display_url, query="?may_forget=yes" if may_forget else "")
     return f"`{command_line(f'history trust {url}'.rstrip())}`{note}"
 
 
-def _url_argument(display_url: str | None, noun: str = "history") -> tuple[str, str]:
+def _url_argument(display_url: str | None, noun: str = "history", *, query: str = "") -> tuple[str, str]:
     """Return the quoted URL for a command, and a note for the reader. The URL is empty if the command must use the settings."""
     if display_url is None:
         return "URL", f" with the {noun}'s URL"
     if _settings_add_details(display_url, os.environ.get(VARIABLES["history"], ""), os.environ.get(CONFIG_VARIABLE, "")):
         return "", " in the worker's environment"
-    return quote_argument(display_url, "URL"), f" with the {noun}'s credentials" if HIDDEN in display_url else ""
+    return quote_argument(display_url + query, "URL"), f" with the {noun}'s credentials" if HIDDEN in display_url else ""
 
 
 @lru_cache(maxsize=16)  # every In Doubt message logs a command, and should not read the settings file again

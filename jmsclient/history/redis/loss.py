@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jmsclient.events import emit
-from jmsclient.history.suggestions import trust_command
 
 MARK_MISSING, MARK_CHANGED = 1, 2
 NO_DATA_LOSS = b"0"
@@ -41,9 +40,9 @@ class KnownMark:
 class LossMarks:
     """The known marks of one history, by key. Thread-safe. `on_loss` is called before a new data loss is recorded."""
 
-    def __init__(self, display_name: str, display_url: Callable[[], str | None], on_loss: Callable[[], None]) -> None:
+    def __init__(self, display_name: str, trust_command: Callable[[], str], on_loss: Callable[[], None]) -> None:
         self._display_name = display_name
-        self._display_url = display_url
+        self._trust_command = trust_command
         self._on_loss = on_loss
         self._lock = threading.Lock()  # guards `loss_times`
         self._marks: dict[str, KnownMark] = {}
@@ -83,7 +82,7 @@ class LossMarks:
                 "history_lost",
                 f"history {self._display_name} {text} entries, parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
-                f"If this is a new installation or nothing was lost, run {trust_command(self._display_url())}",
+                f"If this is a new installation or nothing was lost, run {self._trust_command()}",
                 level=logging.WARNING if server_changed else logging.INFO,
                 history=self._display_name,
                 reason="changed" if server_changed else "missing",

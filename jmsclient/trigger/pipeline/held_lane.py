@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history.commands import Release
+from jmsclient.history.suggestions import resume_command
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.pipeline.history_status import HistoryStatus
 from jmsclient.trigger.pipeline.suspension import HISTORY_EMPTIED, Suspension
 from jmsclient.trigger.state.context import TriggerContext
@@ -18,9 +20,13 @@ from jmsclient.trigger.state.stop import STOPPING
 from jmsclient.trigger.state.work_item import WorkItem
 
 HOLD_CAUSE = "the history was emptied, so a message that is sent again would run twice"
-HOLD_REMEDY = (
-    "Check for resends, and for lost parked and outbox messages. Then resume it in the console or with jmsclient triggers resume."
-)
+
+
+def hold_remedy(declaration: Declaration) -> str:
+    """Return what an operator has to do about a held trigger."""
+    assert declaration.history is not None
+    command = resume_command(declaration.history, declaration.name)
+    return f"Check for resends, and for lost parked and outbox messages. Then resume it in the console, or run {command}."
 
 
 class HeldLane:
@@ -59,12 +65,12 @@ class HeldLane:
             self._context.intake.put_back([item.arrival for item in unclaimed])
         if is_held and HISTORY_EMPTIED not in self._suspension:
             self._standstills[self] = Standstill(self._context.clock, f"{HOLD_CAUSE}; the trigger waits to be resumed")
-            self._suspension.begin(HISTORY_EMPTIED, f"{HOLD_CAUSE}. {HOLD_REMEDY}")
+            self._suspension.begin(HISTORY_EMPTIED, f"{HOLD_CAUSE}. {hold_remedy(self._context.declaration)}")
         elif is_held and unclaimed:
             self._suspension.release_buffer()
         elif not is_held and HISTORY_EMPTIED in self._suspension:
             self.close()
-            actor = self._hold.resumed_by or "another worker"
+            actor = self._hold.resumed_by or "another process"
             self._suspension.end(HISTORY_EMPTIED, f"requested by {actor}", actor=actor)
 
     def deadlines(self) -> list[float]:

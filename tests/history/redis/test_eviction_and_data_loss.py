@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.real
 TRIGGER = "orders"
 Start = Callable[..., RedisServer]
-EVICTING = ("--maxmemory-policy", "allkeys-lru")
+EVICTING = ("--maxmemory-policy", "allkeys-lru", "--maxmemory", "1gb")
 
 
 # -- eviction (TR-52) -------------------------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ def test_noeviction_policy_passes_the_check(start_redis: Start, events: list[Eve
 def test_changed_policy_is_reported_once_within_a_minute(
     start_redis: Start, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server = start_redis()
+    server = start_redis("--maxmemory", "1gb")
     now = [1000.0]
     monkeypatch.setattr("jmsclient.history.redis.durability.time.monotonic", lambda: now[0])
     with open_history(server.url) as history:

@@ -1,12 +1,16 @@
 """A worker refuses a Redis that can lose entries, and a parked message waits for a replica."""
 
+import shlex
+
 import fakeredis
 import pytest
 import redis
 
 from jmsclient import ConfigurationError, Worker
+from jmsclient.cli.main import main
 from jmsclient.history import RedisHistory, open_history
 from jmsclient.history.commands import Park
+from jmsclient.history.redis import durability
 from jmsclient.testing import TestBroker
 from tests.support.environment import needs_lua
 from tests.support.recorded import named
@@ -14,7 +18,7 @@ from tests.support.servers.redis import retry_until
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-52")
-VOLATILE, EVICTING = ("--appendonly", "no"), ("--maxmemory-policy", "volatile-lru")
+VOLATILE, EVICTING = ("--appendonly", "no"), ("--maxmemory-policy", "volatile-lru", "--maxmemory", "1gb")
 
 
 def shop(url, history):
@@ -54,8 +58,11 @@ def start_pair(start_redis):
 )
 def test_server_that_forgets_is_refused_unless_the_history_accepts_it(start_redis, options, settings):
     server = start_redis(*options)
-    with pytest.raises(ConfigurationError, match=f"run CONFIG SET {settings} on it, and only then .* may_forget=yes"):
+    command = f"redis-cli -h 127.0.0.1 -p {server.port} CONFIG SET {settings}"
+    with pytest.raises(ConfigurationError, match=f"run `{command}`, and only then .* managed service.* may_forget=yes") as raised:
         runs_an_order(server.url)
+    assert ("parameter group" in str(raised.value)) == ("noeviction" in settings)
+    assert ("add or restore a replica" in str(raised.value)) == ("appendonly" in settings)
     assert runs_an_order(f"{server.url}?may_forget=yes")
     with RedisHistory(redis.Redis("127.0.0.1", server.port), may_forget=True) as history:
         assert runs_an_order(history)
@@ -67,6 +74,51 @@ def test_server_that_forgets_is_refused_unless_the_history_accepts_it(start_redi
 def test_replica_stands_in_for_the_append_only_file(start_redis):
     primary, _ = start_pair(start_redis)
     assert runs_an_order(primary.url)
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_worker_starts_after_a_failover_and_while_the_replica_is_away(start_redis):
+    primary, replica = start_pair(start_redis)
+    replica.execute("REPLICAOF", "NO", "ONE")
+    retry_until(lambda: b"connected_slaves:0" in primary.execute("INFO", "replication"))
+    assert runs_an_order(primary.url)
+    assert runs_an_order(replica.url)
+    primary.execute("CONFIG", "SET", "repl-backlog-ttl", 1)
+    retry_until(lambda: b"repl_backlog_active:0" in primary.execute("INFO", "replication"))
+    with pytest.raises(ConfigurationError, match="add or restore a replica"):
+        runs_an_order(primary.url)
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("rights", [(), ("-info",), ("-config",)])
+def test_evicting_policy_without_a_limit_is_accepted(start_redis, events, rights):
+    server = start_redis("--maxmemory-policy", "allkeys-lru")
+    server.execute("ACL", "SETUSER", "worker", "on", ">secret", "allkeys", "+@all", *rights)
+    assert runs_an_order(f"redis://worker:secret@127.0.0.1:{server.port}/0")
+    assert not named(events, "history_evicts")
+
+
+@pytest.mark.real
+def test_hidden_limit_counts_as_a_limit(start_redis, monkeypatch):
+    server = start_redis("--maxmemory-policy", "allkeys-lru")
+    server.execute("ACL", "SETUSER", "worker", "on", ">secret", "allkeys", "+@all", "-config")
+    read_info = durability.read_info
+    monkeypatch.setattr(durability, "read_info", lambda *args: {k: v for k, v in read_info(*args).items() if k != "maxmemory"})
+    with pytest.raises(ConfigurationError, match=f"-p {server.port} --user worker --askpass CONFIG SET maxmemory-policy") as raised:
+        runs_an_order(f"redis://worker:secret@127.0.0.1:{server.port}/0")
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.real
+def test_trust_command_refuses_what_a_worker_refuses(start_redis, capsys, events):
+    server = start_redis(*VOLATILE)
+    assert main(["history", "trust", server.url]) != 0
+    assert "CONFIG SET appendonly yes" in capsys.readouterr().err
+    assert server.execute("DBSIZE") == 0
+    assert runs_an_order(f"{server.url}?may_forget=yes")
+    advised = named(events, "history_lost")[0].text.split("`")[1]
+    assert main(shlex.split(advised)[1:]) == 0
 
 
 @pytest.mark.real
