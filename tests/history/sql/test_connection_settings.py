@@ -107,15 +107,15 @@ def test_handler_connection_keeps_isolation_level_and_row_factory(postgresql_url
 
 
 def test_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(postgresql_url):
-    engine = engine_for(postgresql_url, isolation_level="AUTOCOMMIT")
-    with SqlHistory(engine, namespace=uuid4().hex, operation_timeout=30) as history:
+    name = uuid4().hex
+    engine = engine_for(postgresql_url, isolation_level="AUTOCOMMIT", connect_args={"application_name": name})
+    with SqlHistory(engine, namespace=name, operation_timeout=30) as history:
         claim = history.claim("orders", "1")
         with engine.connect() as connection:
             assert driver_of(connection).raw.autocommit
             history.complete_in(connection, "orders", "1", token=claim.token)
-            backend = driver_of(connection).raw.info.backend_pid
         with psycopg.connect(postgresql_url) as other:
-            other.execute("SELECT pg_terminate_backend(%s, 10000)", (backend,))
+            other.execute("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = %s", (name,))
         with pytest.raises(HistoryUnavailableError):
             history.statistics()
         assert history.statistics() == {"completed": 1}

@@ -144,7 +144,8 @@ def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
 
 
 @pytest.mark.parametrize("pool_timeout", [0.01, 30])
-def test_history_responds_while_handlers_fill_an_engines_pool(postgresql, pool_timeout):
+def test_history_responds_while_handlers_fill_an_engines_pool(postgresql, pool_timeout, monkeypatch):
+    monkeypatch.setattr("jmsclient.history.sql.own_pools.IDLE_TIMEOUT", 0.5)
     with ExitStack() as stack:
         name = uuid4().hex
         route = Route(
