@@ -302,11 +302,54 @@ def test_step_waits_for_the_history_before_and_after_the_call(payments, monkeypa
 
 
 @styles
-def test_timeout_during_an_outage_leaves_the_step_not_done(payments, monkeypatch, style):
+def test_wait_for_the_history_does_not_count_towards_the_timeout(payments, monkeypatch, style):
     monkeypatch.setattr(writer, "RETRY_DELAY", 0.01)
     payments.history.refuses_steps = True
     payments.send()
     with payments.worker(payments.handler(style), timeout=0.2):
+        wait_until(lambda: len(payments.history.step_exchanges) > 30)
+        payments.history.refuses_steps = False
+        assert payments.letters() == ["paid 17"]
+
+
+@pytest.mark.parametrize("style", ["plain", "async"])
+def test_call_times_out_while_another_waits_for_a_history_that_hangs(payments, style):
+    release, is_waiting, exchange = threading.Event(), threading.Event(), payments.history.exchange
+
+    def hanging_exchange(commands):
+        if payments.calls and any(command.source == "steps" for command in commands):
+            is_waiting.set()
+            release.wait(TIMEOUT)
+        return exchange(commands)
+
+    def plain(claim: str, delivery: Delivery):
+        delivery.send("letters", delivery.once("pay", payments.transfer, claim) if claim == "17" else release.wait(TIMEOUT))
+
+    async def awaiting(claim: str, delivery: Delivery):
+        delivery.send(
+            "letters", await (delivery.once("pay", payments.transfer_async, claim) if claim == "17" else asyncio.Future())
+        )
+
+    payments.history.exchange = hanging_exchange
+    payments.send()
+    with payments.worker(plain if style == "plain" else awaiting, timeout=0.2, concurrency=2):
+        try:
+            assert is_waiting.wait(TIMEOUT)
+            payments.send("18")
+            assert payments.parked() == {"18": "timeout"}
+        finally:
+            release.set()
+        assert payments.letters() == ["paid 17"]
+
+
+def test_step_that_is_cancelled_during_an_outage_stays_not_done(payments, monkeypatch):
+    async def pay(claim: str, delivery: Delivery):
+        await asyncio.wait_for(delivery.once("pay", payments.transfer_async, claim), 0.05)
+
+    monkeypatch.setattr(writer, "RETRY_DELAY", 0.01)
+    payments.history.refuses_steps = True
+    payments.send()
+    with payments.worker(pay):
         assert payments.parked() == {"17": "timeout"}
         payments.history.refuses_steps = False
         wait_until(lambda: payments.steps() == {"pay": "not_done"})
