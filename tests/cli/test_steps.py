@@ -8,6 +8,7 @@ from jmsclient.history import open_history
 from jmsclient.history.steps import Ledger, StoredStep
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
+from jmsclient.trigger.steps import rules
 from tests.support.cli import json_lines
 
 pytestmark = pytest.mark.rule("TR-87")
@@ -58,6 +59,14 @@ def test_show_has_the_lookups_last_answer(jmsclient, history, fields, answer):
     assert f"; its lookup {answer}" in jmsclient("in-doubt", "show", "17", *HISTORY).stdout
     [step] = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
     assert step["lookup_answer"].startswith(answer)
+
+
+def test_show_does_not_advise_done_for_a_step_that_was_not_called(jmsclient, history):
+    started = StoredStep("started", 1.0, run="rerun", needs_result=True)
+    record(history, **rules.start(Ledger(steps={"reserve": RESERVED}), rules.Run(token="rerun"), "pay", started, ["pay"]).steps)
+    text = jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    assert "The step pay was not called. --not-done has the handler call it." in text
+    assert ("--done" in text, " as done" in text) == (False, False)
 
 
 def test_message_runs_once_every_unfinished_step_is_decided(jmsclient, history):

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from jmsclient import Delivery, Message
+from jmsclient.history.steps import NOT_CALLED, StoredStep
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import BEARER, HOSTILE, Shop
 from tests.support.waiting import wait_until
@@ -60,6 +61,22 @@ def test_page_shows_the_step_and_takes_both_answers(open_shop, visit):
     article.get_by_role("button", name="It did not happen").click()
     dialog.get_by_role("button", name="Call it again").click()
     wait_until(lambda: shop.booked == ["R-17", "charged again"])
+
+
+@pytest.mark.real
+def test_page_shows_a_lookups_answer_and_offers_to_call_an_uncalled_step(open_shop, visit, monkeypatch):
+    shop = open_shop()
+    park(shop, "17")
+    asked = StoredStep("started", 1.0, after=600.0, failure=f"has failed with {HOSTILE}").to_step("book", has_lookup=True)
+    uncalled = StoredStep("doubted", 1.0, note=NOT_CALLED).to_step("charge")
+    monkeypatch.setattr("jmsclient.operations.console.steps.steps_of", lambda history, parked: [asked, uncalled])
+    page = visit(shop.address)
+    click_link(page, "Decide")
+    click_link(page, "17")
+    article = page.get_by_role("article")
+    wait_for_text(article, f"Its lookup has failed with {HOSTILE}")
+    choice = article.locator(".choice", has_text="The step charge was not called")
+    assert choice.locator("b").all_inner_texts() == ["Call it", "Another step did its work"]
 
 
 @pytest.mark.parametrize("journal", [True, False])

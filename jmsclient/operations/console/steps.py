@@ -26,5 +26,6 @@ def _row(step: Step, with_result: bool) -> Json:
         "note": step.note and as_text(step.note),
         "lookup_answer": step.lookup_answer and as_text(step.lookup_answer),
         "needs_result": step.needs_result,
+        "is_uncalled": step.is_uncalled,
         "has_returned": step.has_returned,
     }

@@ -57,14 +57,14 @@ export async function promptForDestination({ title, text }) {
 }
 
 /** Return the JSON text that the user enters as a step's result, "" for none, or null on cancel. */
-export async function promptForResult({ title, text, required }) {
+export async function promptForResult({ title, text, required, yes = "It happened" }) {
 	const oninput = ({ target }) => target.setCustomValidity(isJson(target.value.trim() || "null") ? "" : 'Put text in double quotes: "paid".');
 	const input = { id: "result", required, oninput, autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
 	const confirmed = await showDialog([
 		h("h2", { id: "asked" }, title),
 		h("p", null, text),
 		h("label", null, `Result as JSON${required ? "" : " (optional)"}`, h("input", { ...input, placeholder: '"a reference", or 17' })),
-		h("div", { class: "choice" }, button("Cancel", close), button("It happened", null, { type: "submit", class: "first" })),
+		h("div", { class: "choice" }, button("Cancel", close), button(yes, null, { type: "submit", class: "first" })),
 	]);
 	return confirmed ? $("result").value.trim() : null;
 }

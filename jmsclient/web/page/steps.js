@@ -32,8 +32,29 @@ const describe = (step) =>
 		.filter(Boolean)
 		.join(" ");
 
+function uncalledStepChoice(message, step, action) {
+	const call = () =>
+		performAction(
+			{ act: "not_done", ...action },
+			{ title: `Call ${step.name} for ${message.id}?`, yes: "Call it", text: "If another step has done its work, that happens twice." },
+		);
+	async function skip() {
+		const text = "This step was not called. Unless another step has done its work, that work is lost.";
+		const result = await promptForResult({ title: `Skip ${step.name} for ${message.id}?`, text, required: step.needs_result, yes: "Skip it" });
+		if (result !== null) performAction({ act: "done", ...action, ...(result && { result }) });
+	}
+	return h(
+		"div",
+		{ key: step.name, class: "choice ask" },
+		h("h2", null, `The step ${step.name} was not called. Is its work still to do?`),
+		button([h("b", null, "Call it"), h("small", null, "Runs the handler, which calls this step.")], call),
+		button([h("b", null, "Another step did its work"), h("small", null, "Runs the handler, which skips this step.")], skip),
+	);
+}
+
 export function stepChoice(message, step) {
 	const action = { on: [message.key], step: step.name, started_at: step.at };
+	if (step.is_uncalled) return uncalledStepChoice(message, step, action);
 	async function happened() {
 		const text = `The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
 		const result = await promptForResult({ title: `Did ${step.name} happen for ${message.id}?`, text, required: step.needs_result });

@@ -35,7 +35,9 @@ def test_step_without_a_lookup_waits_for_a_person(shipping, events):
         shipping.polls_pass()
         assert shipping.trigger.reruns.counts(1) == (1, 1, 0)
     assert (shipping.parked(), shipping.attempts) == ({"a1": "step"}, {"a1": 1})
-    assert [(event.level, "decide --done" in event.text) for event in named(events, "in_doubt")] == [(logging.ERROR, True)]
+    assert [(event.level, "how to decide its steps" in event.text) for event in named(events, "in_doubt")] == [
+        (logging.ERROR, True)
+    ]
 
 
 @pytest.mark.parametrize(

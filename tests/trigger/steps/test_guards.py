@@ -1,12 +1,23 @@
 """The cases in which a step that is only recorded by its name would be called twice, or wrongly skipped."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import fakeredis
 import pytest
 
-from jmsclient import Delivery, IllegalStateError, InDoubtError, Message, NoEffectError, TransientError, TriggerOptions, connect
+from jmsclient import (
+    Delivery,
+    IllegalStateError,
+    InDoubtError,
+    Message,
+    NoEffectError,
+    TransientError,
+    TransientNoEffectError,
+    TriggerOptions,
+    connect,
+)
 from jmsclient.history import RedisHistory
 from jmsclient.history.step_decisions import decide_step
 from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY, REPEAT_WARNING
@@ -205,6 +216,21 @@ def test_retry_does_not_turn_to_the_first_provider_after_the_second_has_paid(pay
     with payments.worker(with_second_provider(payments, NoEffectError)):
         assert payments.parked() == {"17": "step"}
     assert payments.calls == ["first", "second"]
+
+
+def test_retry_of_gathered_steps_calls_only_the_refused_one(payments):
+    async def pay(claim: str, delivery: Delivery):
+        steps = [delivery.once(name, payments.transfer_async, name) for name in ("mail", "stock", "invoice")]
+        for outcome in await asyncio.gather(*steps, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+        delivery.send("letters", "sent")
+
+    payments.script = [TransientNoEffectError()]
+    payments.send()
+    with payments.worker(pay):
+        payments.letters()
+    assert sorted(payments.calls) == sorted(["mail", "stock", "invoice", payments.calls[0]])
 
 
 def test_renamed_step_needs_a_decision(payments):
