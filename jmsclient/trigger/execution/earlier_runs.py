@@ -9,7 +9,8 @@ import math
 import time
 
 from jmsclient.clock import Clock
-from jmsclient.history.commands import BEHIND, Status
+from jmsclient.errors import MessageFormatError
+from jmsclient.history.commands import BEHIND, INVALID_BODY, Status
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.steps import UNFINISHED_TTL
@@ -36,13 +37,17 @@ class EarlierRuns:
         failed_at = now if self._failure is None else self._failure.failed_at or now
         self._set_aside_at = min(failed_at, now - item.parked.age if item.parked else now)
         # A retry's claim replaces `item.entry`.
-        self._had_entry = item.attempt - item.retries > 1 if item.retries else item.entry is not None
+        self._unused_entry = item.entry if item.entry is not None and item.entry.reason == INVALID_BODY else None
+        has_used_entry = item.entry is not None and (self._unused_entry is None or item.arrival.delivery_count != 1)
+        self._had_entry = item.attempt - item.retries > 1 if item.retries else has_used_entry
 
     def earliest(self, history: DocumentHistory) -> float | None:
         """Return the time from which a data loss could have removed steps, or None if this is the message's first delivery."""
         item, now = self._item, self._now
         if self._is_first_delivery():
             return None
+        if self._unused_entry is not None:  # no handler had run when that entry was written
+            return now - self._unused_entry.updated - (self._clock.monotonic() - item.started)
         if item.parked is not None and self._is_first_run_of_follower(item.parked):
             return now - item.parked.age - max(0.0, time.time() - item.parked.read_at)
         if self._is_recorded_from_its_start() and history.seconds_since_loss(self._declaration.name) == math.inf:
@@ -87,6 +92,8 @@ class EarlierRuns:
             return True
         if item.parked is not None and item.parked.reason == PUT_BACK:
             return True
+        if self._unused_entry is not None and failure.error_type == MessageFormatError.__name__:
+            return True  # a later refused body has replaced this one's entry
         _, source = item.reused_key or (item.id, item.source)
         if source == "key":
             return failure.key in (None, item.ledger_key)

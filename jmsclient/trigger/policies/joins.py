@@ -16,8 +16,10 @@ from jmsclient.trigger.declaration.binding import takes_bytes
 from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
 from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
+from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Defer, MarkCompleted, PolicySteps, QueryHistory
+from jmsclient.trigger.state.refused_bodies import mark_refusal
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -58,6 +60,9 @@ class JoinPolicy:
             if item.parked is None:
                 envelope = with_source(envelope, self._declaration.destination, join)
         except BaseException as error:  # noqa: BLE001  # the activation function raised, or the message is unreadable
+            if isinstance(error, MessageFormatError):
+                item.call = CallRecord()
+                item.call.fail(mark_refusal(error))
             return (yield from self._failure_policy.failed(item, error))
         if activation is None:
             self._emit("no_activation", item, logging.ERROR, "has no activation id, which this join requires, and is dead-lettered")

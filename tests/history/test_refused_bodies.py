@@ -1,0 +1,193 @@
+"""A body that is refused before any handler has run does not use up its key."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from jmsclient import AcknowledgeMode, Delivery, Message, TriggerOptions, Worker, connect
+from jmsclient.errors import MessageFormatError
+from jmsclient.history import Claim, Release, State
+from jmsclient.history.commands import INVALID_BODY
+from tests.support.history import COMPACT, FAKEREDIS, REAL, create_history
+from tests.support.recorded import named
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-47")
+INVALID, OTHER_INVALID, VALID = {"id": 17, "fare": "abc"}, {"id": 17}, {"id": 17, "fare": 12}
+on_every_store = pytest.mark.parametrize("desk", ["memory", "sqlite", "sql", FAKEREDIS, *REAL, *COMPACT], indirect=True)
+
+
+@dataclass
+class Booking:
+    id: int
+    fare: int
+
+
+class Desk:
+    """Runs workers whose handlers record the fares that they get."""
+
+    def __init__(self, connection, url, history):
+        self.connection, self.url, self.history, self.fares = connection, url, history, []
+
+    def strict(self, booking: Booking):
+        self.fares.append(booking.fare)
+
+    async def strict_async(self, booking: Booking, delivery: Delivery):
+        self.fares.append(booking.fare)
+
+    def strict_batch(self, bookings: list[Booking]):
+        self.fares += [booking.fare for booking in bookings]
+
+    def lenient(self, booking: dict, delivery: Delivery):
+        delivery.once("charge", self.fares.append, booking.get("fare"))
+
+    def failing(self, booking: dict):
+        self.fares.append(booking["fare"])
+        raise MessageFormatError("the handler has read something invalid")
+
+    def run(self, *bodies, handler=None, properties=None, **settings):
+        """Send the bodies, and run a worker until the queue is empty."""
+        for body in bodies:
+            self.connection.send("in", body, properties=properties)
+        worker = Worker(self.url, history=self.history)
+        worker.trigger("in", name="t", error_destination="failed", **{"id_from": "body.id", **settings})(handler or self.strict)
+        with worker:
+            wait_until(lambda: not self.count("in"))
+
+    def count(self, queue):
+        return len(self.connection.administration.messages(queue))
+
+    def requeue_first(self):
+        with self.connection.create_session() as session:
+            letter = session.create_consumer("failed").receive(timeout=TIMEOUT)
+            self.connection.send("in", letter)
+            letter.acknowledge()
+
+    def outcome(self):
+        """Return the fares that have run, the number of dead letters, and the reasons of the parked messages."""
+        return self.fares, self.count("failed"), [parked.reason for parked in self.history.in_doubt("t")]
+
+
+@pytest.fixture
+def desk(request, tmp_path):
+    url = f"embedded://{tmp_path.name}"
+    with connect(url) as connection, create_history(getattr(request, "param", "sqlite"), request, tmp_path) as history:
+        with connection.create_session() as session:
+            session.create_consumer("failed")  # creates the queue
+        yield Desk(connection, url, history)
+
+
+@on_every_store
+@pytest.mark.parametrize(("on_error", "letters"), [("dead_letter", 2), ("acknowledge", 0)])
+@pytest.mark.parametrize("body_check", [None, False])
+def test_correction_runs_once(desk, on_error, letters, body_check):
+    desk.run(INVALID, OTHER_INVALID, VALID, VALID, on_error=on_error, options=TriggerOptions(body_check=body_check))
+    assert desk.outcome() == ([12], letters, [])
+
+
+@pytest.mark.parametrize(
+    ("handler", "settings"),
+    [
+        ("strict_async", {}),
+        ("strict_batch", {"batch": 4}),
+        ("strict", {"concurrency": 4}),
+        ("strict", {"transacted": True}),
+        ("strict", {"timeout": 20}),
+        ("strict", {"decode": lambda message: message.body}),
+        ("strict", {"id_from": None, "properties": {"uuid": "u"}}),
+    ],
+)
+def test_correction_runs_in_each_kind_of_trigger(desk, handler, settings):
+    desk.run(INVALID, handler=getattr(desk, handler), **settings)
+    desk.run(VALID, handler=getattr(desk, handler), **settings)
+    assert desk.outcome() == ([12], 1, [])
+
+
+def test_correction_that_arrives_together_with_the_invalid_body_runs(desk):
+    desk.run(INVALID, VALID, handler=desk.strict_batch, batch=4)
+    assert desk.outcome() == ([12], 1, [])
+
+
+@pytest.mark.parametrize("settings", [{"options": TriggerOptions(body_check=True)}, {"on_error": "redeliver", "max_deliveries": 1}])
+def test_correction_runs_after_a_compared_or_redelivered_body(desk, settings):
+    desk.run(INVALID, **settings)
+    desk.run(VALID, **settings)
+    assert desk.outcome() == ([12], 1, [])
+
+
+@pytest.mark.parametrize("desk", ["sqlite", FAKEREDIS], indirect=True)
+@pytest.mark.parametrize("body_check", [None, True])
+def test_same_body_runs_once_the_handler_accepts_it(desk, body_check):
+    desk.run(INVALID, options=TriggerOptions(body_check=body_check))
+    desk.run(INVALID, handler=desk.lenient, options=TriggerOptions(body_check=body_check))
+    assert desk.outcome() == (["abc"], 1, [])
+
+
+@pytest.mark.parametrize("desk", ["sqlite", FAKEREDIS], indirect=True)
+@pytest.mark.parametrize("bodies", [[INVALID], [INVALID, OTHER_INVALID]])
+@pytest.mark.parametrize("key", [{}, {"id_from": None, "properties": {"uuid": "u"}}])
+def test_requeued_dead_letter_runs_its_steps(desk, bodies, key):
+    desk.run(*bodies, **key)
+    desk.requeue_first()
+    desk.run(handler=desk.lenient, **key)
+    assert desk.outcome() == (["abc"], len(bodies) - 1, [])
+
+
+def test_requeued_dead_letter_is_a_duplicate_after_its_correction(desk):
+    desk.run(INVALID, VALID)
+    desk.requeue_first()
+    desk.run(handler=desk.lenient)
+    assert desk.outcome() == ([12], 0, [])
+
+
+def test_error_of_a_running_handler_uses_up_the_key(desk):
+    desk.run(INVALID, VALID, handler=desk.failing)
+    assert desk.outcome() == (["abc"], 1, ["id_reused"])
+
+
+def test_refused_requeue_of_a_message_that_has_run_keeps_its_entry(desk):
+    desk.run(INVALID, handler=desk.failing)
+    desk.requeue_first()
+    desk.run(VALID)
+    assert desk.outcome() == (["abc"], 1, ["id_reused"])
+
+
+def leave_entry(desk, to, **fields):
+    key = {"trigger": "t", "id": "17", "source": "key", "token": "earlier"}
+    assert all(reply.done for reply in desk.history.exchange([Claim(**key), Release(**key, to=to, **fields)]))
+
+
+def test_refused_retry_of_a_message_that_has_run_keeps_its_entry(desk):
+    leave_entry(desk, State.RETRYING)
+    desk.run(INVALID, VALID)
+    assert desk.outcome() == ([], 1, ["id_reused"])
+
+
+@pytest.mark.slow
+def test_correction_waits_for_an_unfinished_dead_letter_for_one_lease(desk):
+    leave_entry(desk, State.FAILED, reason=INVALID_BODY, body_hash=b"x" * 32)
+    left = desk.history.lookup("t", "17", source="key").fencing_token
+    desk.run(VALID, lease=1)
+    assert desk.outcome() == ([12], 0, [])
+    assert desk.history.lookup("t", "17", source="key").fencing_token - left >= 1_000_000
+
+
+def test_redelivery_of_the_refused_body_makes_no_second_dead_letter(desk):
+    desk.run(INVALID)
+    desk.connection.send("in", INVALID)
+    with desk.connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+        assert session.create_consumer("in").receive(timeout=TIMEOUT)
+        session.rollback()
+    desk.run()
+    assert desk.outcome() == ([], 1, [])
+
+
+@pytest.mark.parametrize("handler", ["strict", "parsing"])
+def test_log_line_suggests_no_retry(desk, events, handler):
+    def parsing(message: Message):
+        message.get_body(bytes)
+
+    desk.run(INVALID, handler=desk.strict if handler == "strict" else parsing, retry=5)
+    [line] = named(events, "handler_failed")
+    assert "MessageFormatError" in line.text
+    assert "retr" not in line.text.lower()
