@@ -10,6 +10,7 @@ from hashlib import sha256
 from jmsclient.history.commands import DEAD_LETTERED, Claim, Complete
 from jmsclient.trigger.decision import CORRECTED
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.policies.recurring_keys import has_left_key
 from jmsclient.trigger.state.effects import Exchange, ReadEntries, Step
 from jmsclient.trigger.state.work_item import WorkItem
 
@@ -25,6 +26,8 @@ def take_over_key(declaration: Declaration, item: WorkItem) -> Step:
         return
     [entry] = yield ReadEntries([item.reused_key])
     if entry is not None and entry.outcome != DEAD_LETTERED:  # an expired entry may have left a dead letter too
+        return
+    if source == "key" and (yield from has_left_key(item, id_)):
         return
     trigger, token, ttl = declaration.name, item.token, declaration.history_ttl
     failed_run = None if entry is None else entry.token

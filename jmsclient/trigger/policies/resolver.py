@@ -36,9 +36,11 @@ def doubts_duplicates(declaration: Declaration) -> bool:
 
 
 def resolver_request(declaration: Declaration, item: WorkItem) -> ResolverRequest:
+    # A crashed message that has left its key has done its work under that key.
+    id_, source = item.reused_key if item.crashed_run and item.reused_key else (item.id, item.source)
     return ResolverRequest(
-        id=item.id if item.plain_key is None else item.plain_key[0],
-        source=item.source,
+        id=id_ if item.plain_key is None else item.plain_key[0],
+        source=source,
         trigger=declaration.name,
         message=item.message,
         delivery_count=item.arrival.delivery_count,
