@@ -200,6 +200,27 @@ def test_order_holds_if_a_call_to_the_history_fails(shipping, monkeypatch, cut, 
     assert shipping.effects == shipping.finished == ["a1", "a2", "a3", "a4"]
 
 
+def test_message_that_has_bypassed_an_unavailable_history_starts_a_line_too(shipping, monkeypatch):
+    def exchange(commands):
+        if "a1" not in shipping.attempts:
+            raise HistoryUnavailableError("the history is down")
+        return original(commands)
+
+    def ship(parcel: str, delivery: Delivery):
+        if parcel != "b1":
+            handler(parcel, delivery)
+
+    handler, original = shipping.handler(lookup=False), shipping.history.exchange
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.01)
+    shipping.script["a1"] = ["late"]
+    with shipping.worker(ship, history_unavailable="run", ordered=False, **BY_CUSTOMER):
+        monkeypatch.setattr(shipping.history, "exchange", exchange)
+        shipping.send("b1")
+        shipping.until(lambda: shipping.trigger.counters["completed"])
+        shipping.send("a1", "a2", "a3")
+        shipping.until(lambda: shipping.parked() == LINE)
+
+
 def test_follower_that_always_fails_reaches_the_delivery_limit(shipping):
     shipping.script |= {"a1": ["late"], "a2": [TransientNoEffectError("busy")] * 20}
     shipping.answers.clear()
