@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Message, TriggerOptions, Worker, connect
 from jmsclient.errors import MessageFormatError
-from jmsclient.history import Claim, Release, State
+from jmsclient.history import Claim, HistoryTransaction, Release, State
 from jmsclient.history.commands import INVALID_BODY
 from tests.support.history import COMPACT, FAKEREDIS, REAL, create_history
 from tests.support.recorded import named
@@ -191,3 +191,17 @@ def test_log_line_suggests_no_retry(desk, events, handler):
     [line] = named(events, "handler_failed")
     assert "MessageFormatError" in line.text
     assert "retr" not in line.text.lower()
+
+
+@pytest.mark.parametrize("desk", ["sql", *[store for store in REAL if store.values[0] in ("postgresql", "mysql")]], indirect=True)
+def test_correction_runs_in_a_history_transaction(desk):
+    def book(booking: Booking, transaction: HistoryTransaction):
+        desk.fares.append(booking.fare)
+
+    desk.run(INVALID, VALID, VALID, handler=book)
+    assert desk.outcome() == ([12], 1, [])
+
+
+def test_correction_keeps_its_place_in_the_order(desk):
+    desk.run(INVALID, VALID, {"id": 18, "fare": 13}, order_by=lambda message: "one", concurrency=4)
+    assert desk.outcome() == ([12, 13], 1, [])

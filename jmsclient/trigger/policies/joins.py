@@ -14,12 +14,12 @@ from jmsclient.message.envelope import encode
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.binding import takes_bytes
 from jmsclient.trigger.declaration.joins import JoinSpec, members, with_source
+from jmsclient.trigger.declaration.refused_bodies import mark_refusal
 from jmsclient.trigger.policies.disposal import ENTRY_CHANGED_DELAY, Disposal
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Defer, MarkCompleted, PolicySteps, QueryHistory
-from jmsclient.trigger.state.refused_bodies import mark_refusal
 from jmsclient.trigger.state.work_item import WorkItem
 
 
