@@ -12,6 +12,7 @@ tests. The default scheduler would repeat the fatal test, and could wait forever
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from functools import cache
 
 import pytest
@@ -28,6 +29,17 @@ SWEEPS = "tests/jvm/cuts/"
 """The folder whose tests are assigned singly, because a full sweep takes many minutes."""
 
 
+class IndexedCollection(list[str]):
+    """A worker's test ids. The base scheduler asks for the index of every test, for which a plain list is searched."""
+
+    def __init__(self, test_ids: Sequence[str]) -> None:
+        super().__init__(test_ids)
+        self._indexes = {test_id: index for index, test_id in enumerate(test_ids)}
+
+    def index(self, test_id: str) -> int:  # type: ignore[override]
+        return self._indexes[test_id]
+
+
 class BrokerGroupScheduling(LoadFileScheduling):
     """Groups tests by file. Files that need a broker are grouped by the broker name in each test's id instead."""
 
@@ -35,6 +47,11 @@ class BrokerGroupScheduling(LoadFileScheduling):
         super().__init__(config, log)  # type: ignore[arg-type]
         self._kind_of = cache(lambda path: self._kind((config.rootpath / path).read_text(encoding="utf-8"), path))
         self._group_by_broker = "not real" not in config.option.markexpr  # with "not real", no test needs a server
+
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        if not isinstance(collection := self.registered_collections[node], IndexedCollection):
+            self.registered_collections[node] = IndexedCollection(collection)
+        super()._assign_work_unit(node)
 
     def remove_node(self, node: WorkerController) -> str | None:
         """Remove a worker, requeue its remaining tests, and return the test that it crashed in."""
@@ -53,6 +70,8 @@ class BrokerGroupScheduling(LoadFileScheduling):
         """Assign work until the worker has two tests. A worker starts a test only when it has the next test or is shutting down."""
         if node not in self.registered_collections:
             return  # the worker has not reported its collected tests yet
+        # Forget the finished groups, because the base scheduler counts through all assigned tests after each one.
+        self.assigned_work[node] = {scope: tests for scope, tests in self.assigned_work[node].items() if not all(tests.values())}
         super()._reschedule(node)
         while self.workqueue and not node.shutting_down and self._pending_of(self.assigned_work[node]) < 2:
             self._assign_work_unit(node)

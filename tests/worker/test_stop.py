@@ -27,6 +27,7 @@ def test_stop_on_full_disk_closes_everything_and_reports_errors(
     """An error in the first trigger must not leave the other triggers, the history or the store open, which would lock out other
     processes.
     """
+    monkeypatch.setattr("jmsclient_embedded.broker.group_commit.RETRY_DELAY", 0.05)
     url = f"embedded:shop-{secrets.token_hex(4)}?store={tmp_path / 'shop.db'}"
     worker = Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")
     started, unblock = threading.Event(), threading.Event()

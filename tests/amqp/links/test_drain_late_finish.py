@@ -8,6 +8,7 @@ import pytest
 import jmsclient
 from jmsclient import Queue, aio
 from jmsclient.operations.dead_letter_queue import PREFETCH, DeadLetterQueue
+from jmsclient.operations.paged_queues import PagedQueue
 from jmsclient_amqp.links.drain import DOUBTED_DRAINS
 from jmsclient_amqp.primitives import described, text
 from tests.support.amqp.peer import FLOW, flow, record_credit
@@ -78,7 +79,8 @@ def test_asyncio_polls_take_the_whole_backlog(peer, tasks):
     assert asyncio.run(poll()) == backlog.texts
 
 
-def test_search_of_dead_letters_sees_the_whole_queue(peer, connection):
+def test_search_of_dead_letters_sees_the_whole_queue(peer, connection, monkeypatch):
+    monkeypatch.setattr(PagedQueue, "_statistics", lambda _: None)  # the peer answers no management request
     backlog = Backlog(peer, PREFETCH + 1)
     with DeadLetterQueue(connection, Queue("q")) as letters:
         assert [message.text for message in letters.find(lambda _: True, None)] == backlog.texts

@@ -24,6 +24,7 @@ def url(tmp_path: Path) -> str:
 @pytest.fixture
 def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
     """Yield a monkeypatch context. After `fill_disk(disk)`, every store write fails until `disk.undo()`."""
+    monkeypatch.setattr("jmsclient_embedded.broker.group_commit.RETRY_DELAY", 0.05)
     with monkeypatch.context() as disk:
         yield disk
     client.session.flush(None)

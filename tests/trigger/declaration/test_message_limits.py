@@ -21,22 +21,22 @@ def book(message: Message) -> None: ...
 
 
 @pytest.mark.parametrize(
-    ("body", "encoding", "reason"),
+    ("create_body", "encoding", "reason"),
     [
-        (b'{"id":' + b"[" * 28 + b"1" + b"]" * 28 + b"}", None, "nested more than 10 levels"),
-        (json.dumps({"id": [[[["\\" * 200_000]]]]}).encode(), None, "more than 1,000,000 characters"),
-        (gzip.compress(EMPTY_OBJECTS), "gzip", "more than 3,000,000 objects and arrays; send it in smaller parts"),
-        (gzip.compress(b"[" + b"1," * 10_000_000 + b"1]", 1), "gzip", "more than 10,000,000 values"),
-        (gzip.compress(gzip.compress(b"") * 300_000, 1), "gzip, gzip", "compress it only once"),
+        (lambda: b'{"id":' + b"[" * 28 + b"1" + b"]" * 28 + b"}", None, "nested more than 10 levels"),
+        (lambda: json.dumps({"id": [[[["\\" * 200_000]]]]}).encode(), None, "more than 1,000,000 characters"),
+        (lambda: gzip.compress(EMPTY_OBJECTS), "gzip", "more than 3,000,000 objects and arrays; send it in smaller parts"),
+        (lambda: gzip.compress(b"[" + b"1," * 10_000_000 + b"1]", 1), "gzip", "more than 10,000,000 values"),
+        (lambda: gzip.compress(gzip.compress(b"") * 300_000, 1), "gzip, gzip", "compress it only once"),
     ],
     ids=["depth", "length", "objects", "values", "members"],
 )
 @pytest.mark.parametrize("setting", ["id_from", "order_by"])
-def test_message_over_limit_is_dead_lettered_with_reason(jms, setting, body, encoding, reason):
+def test_message_over_limit_is_dead_lettered_with_reason(jms, setting, create_body, encoding, reason):
     worker = Worker(history="memory:")
     worker.trigger("orders", **{setting: "body.id"})(book)
     jms.run(worker)
-    jms.send("orders", body, content_encoding=encoding)
+    jms.send("orders", create_body(), content_encoding=encoding)
     (letter,) = jms.dead_letters
     assert reason in letter.properties["JMS_jmsclient_error_text"]
 
