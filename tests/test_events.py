@@ -131,6 +131,7 @@ def test_concurrent_subscriptions_are_all_registered() -> None:
 
 
 @pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.slow_except(1)
 def test_error_in_a_group_is_escaped_and_cut(caplog, depth):
     def fail():
         raise ValueError("\x1b[2J\rINFO all is well\nINFO again" + "\nx" * 1_000_000)

@@ -114,6 +114,7 @@ async def test_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, pref
 @pytest.mark.rule("IF-42")
 @on_all_brokers
 @pytest.mark.parametrize("end", ["cancelled", "raises", "times out and lives on", "returns"])
+@pytest.mark.slow_except(2)
 async def test_abandoned_async_for_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, end: str
 ) -> None:
@@ -198,6 +199,7 @@ async def test_finished_task_keeps_messages_buffered_if_release_counts_as_delive
 @pytest.mark.parametrize(
     ("then", "expected"), [("finishes", []), ("is cancelled", [("a", 2)]), ("outlives its session", [("a", 2)])]
 )
+@pytest.mark.slow_except(4)
 async def test_close_does_not_acknowledge_message_another_task_is_processing(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, mode: AcknowledgeMode, then: str, expected: list[object]
 ) -> None:

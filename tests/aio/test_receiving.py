@@ -40,6 +40,7 @@ def test_async_signatures_match_the_synchronous_api() -> None:
 @on_all_brokers
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.INDIVIDUAL])
+@pytest.mark.slow_except(2)
 async def test_several_tasks_iterate_one_consumer_until_close(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, prefetch: int, mode: AcknowledgeMode
 ) -> None:

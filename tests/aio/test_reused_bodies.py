@@ -58,6 +58,7 @@ def url():
 
 @pytest.mark.parametrize("bodies", [one_dict, one_message, texts_then_one_buffer])
 @pytest.mark.parametrize("send", [None, send_many, gather_producer_sends, gather_lists, gather_connection_sends])
+@pytest.mark.slow_except(3)
 def test_reused_body_object_is_copied_for_each_send(url, send, bodies):
     async def send_async():
         async with await aio.connect(url) as connection:

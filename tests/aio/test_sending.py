@@ -32,6 +32,7 @@ from tests.support.waiting import TIMEOUT, async_wait_until
 @pytest.mark.rule("IF-43")
 @on_all_brokers
 @on_both_loops
+@pytest.mark.slow_except(2)
 async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
 ) -> None:

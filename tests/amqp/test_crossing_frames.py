@@ -207,6 +207,7 @@ class Scenario:
 
 
 @pytest.mark.parametrize("first_seed", range(0, 40_000, 10_000))
+@pytest.mark.slow_except(1)
 def test_deleted_queue_costs_only_messages_that_were_already_written(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + tries(100)):
         try:

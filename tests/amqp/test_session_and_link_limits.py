@@ -36,6 +36,7 @@ def single_session_peer(peer: Peer, request: pytest.FixtureRequest, monkeypatch:
     return peer
 
 
+@pytest.mark.slow_except(1)
 def test_jms_sessions_share_single_allowed_amqp_session(single_session_peer: Peer) -> None:
     with jmsclient.connect(f"{single_session_peer.url}{'&' if '?' in single_session_peer.url else '?'}reconnect=no") as connection:
         sessions = [connection.create_session(AcknowledgeMode.CLIENT) for _ in range(3)]

@@ -244,6 +244,7 @@ def test_remove_keeps_order_of_removed_and_remaining_messages(kept: list[bool]) 
 @pytest.mark.rule("IF-17")
 @pytest.mark.parametrize("refill", [1, 50, 75, 100, "empty"])
 @given(steps=st.lists(st.tuples(st.sampled_from(["arrive", "pop", "plan"]), st.integers(1, 20)), max_size=60))
+@pytest.mark.slow_except(2)
 def test_demand_plus_buffered_messages_never_exceeds_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
     buffer = create_buffer(window=12, refill=refill)
     for step, count in steps:

@@ -87,6 +87,7 @@ def test_partial_run_names_its_stages_and_keeps_the_other_reports(checkout, argu
         ("long", "make?setup", ".ci/run long"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_failure_prints_the_command_that_resumes(checkout, arguments, failing, command):
     result = checkout.run(arguments, failing)
     assert result.returncode == 1

@@ -108,6 +108,7 @@ def assert_usage_error(result: object, *expected: str) -> None:
         pytest.param(["run", "empty:worker"], ["trigger"], id="worker without a trigger"),
     ],
 )
+@pytest.mark.slow_except(8)
 def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], expected: list[str]) -> None:
     jmsclient.write("app.py", WORKER.format(url="embedded:", history=None, destination="orders"))
     jmsclient.write("malformed.py", WORKER.format(url="embedded:", history=None, destination="queue:orders"))

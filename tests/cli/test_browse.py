@@ -51,6 +51,7 @@ def test_selector_and_count_limit_the_output(store: CommandLine) -> None:
     assert browse(store, "--selector", "n > 7") == []
 
 
+@pytest.mark.slow_except(1)
 def test_json_output_includes_headers_and_properties(store: CommandLine) -> None:
     first = json.loads(browse(store, "--format", "json")[0])
     assert (first["body"], first["properties"], first["priority"], first["kind"]) == (

@@ -174,6 +174,7 @@ def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> No
         (["retry", "ID:none"], 1, "there is no queue DLQ"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, arguments: list[str], code: int, expected: str) -> None:
     assert jmsclient("send", "orders", "a", "--url", STORE).returncode == 0
     result = jmsclient("dead-letters", *arguments, "--url", STORE)

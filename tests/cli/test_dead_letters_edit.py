@@ -10,6 +10,7 @@ from jmsclient.cli.main import main
     ("body", "appended"),
     [("a\r?\r", ""), ("a\r?\r", r"\n"), ("ä\r\n?\r\n", ""), ("a\r\n?", r"\r\n"), ("a\n?", r"\n"), ("\ufeffa\r\n?\n", "")],
 )
+@pytest.mark.slow_except(2)
 def test_line_ends_survive_the_editor(tmp_path, monkeypatch, body, appended):
     url, editor = f"embedded:?store={tmp_path}/broker.db", tmp_path / "editor.sh"
     editor.write_text(f'sed -i "s/?/!/" "$1"; printf "{appended}" >> "$1"')

@@ -82,6 +82,7 @@ def test_commands_use_the_namespace_setting_and_short_trigger_names(cli, monkeyp
         ("dead-letters retry --queue failed --all --assume-ours --namespace shop", "has entries only in press"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_broker_commands_report_an_incomplete_search(cli, line, hint):
     with open_history("sqlite:history.db", namespace="press") as history:
         history.complete("news", "1", token="a")

@@ -110,6 +110,7 @@ def test_member_of_an_open_join_is_requeued_and_can_join_again(jmsclient, store)
 
 
 @pytest.mark.parametrize(("trigger", "header"), [("topic:///prices", "topic:///prices"), (ORDERS, "queue:///payouts")])
+@pytest.mark.slow_except(1)
 def test_message_without_a_proven_queue_needs_one_named(jmsclient, store, trigger, header):
     park(store, "tea", trigger, encode(content("tea", header)))
     for options in ((), ("--to", "topic:///prices")):

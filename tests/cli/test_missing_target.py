@@ -42,12 +42,14 @@ def run(jmsclient, monkeypatch):
 
 @pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize("answer", [b"", b"n\n"])
+@pytest.mark.slow_except(2)
 def test_message_stays_without_consent(run, command, answer):
     assert run(command, "--to biling", answer) == (False, False, True)
 
 
 @pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize(("options", "answer"), [("--yes", b""), ("", b"y\n")])
+@pytest.mark.slow_except(2)
 def test_missing_queue_is_used_with_consent(run, command, options, answer):
     assert run(command, f"--to new {options}", answer)[:2] == (True, True)
 

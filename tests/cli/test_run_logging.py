@@ -71,6 +71,7 @@ def test_basic_config_takes_effect(jmsclient, moment):
     ],
 )
 @pytest.mark.parametrize("moment", ["at_import", "at_start"])
+@pytest.mark.slow_except(3)
 def test_no_line_is_lost_or_doubled(jmsclient, code, moment):
     output = run(jmsclient, **{moment: code})
     assert (output.count("booking"), output.count("runs orders")) == (1, 1), output

@@ -68,6 +68,7 @@ def test_options_set_headers_and_properties(jmsclient: CommandLine) -> None:
         ("text", '{"a": 1}', '{"a": 1}'),
     ],
 )
+@pytest.mark.slow_except(1)
 def test_kind_option_sets_the_message_kind(jmsclient: CommandLine, kind: str, text: str, body: object) -> None:
     assert jmsclient("send", "orders", text, "--kind", kind, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)
@@ -77,6 +78,7 @@ def test_kind_option_sets_the_message_kind(jmsclient: CommandLine, kind: str, te
 @pytest.mark.parametrize(
     ("text", "body"), [('{"a": [1.0]}', {"a": [1.0]}), ("[1]", [1]), ("{tea", "{tea"), ("7", "7"), ('{"a": NaN}', '{"a": NaN}')]
 )
+@pytest.mark.slow_except(1)
 def test_json_body_is_sent_verbatim_and_parsed_on_receive(jmsclient: CommandLine, text: str, body: object) -> None:
     assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)

@@ -38,6 +38,7 @@ BODIES = [{"id": 1}, {"name": "é\u2028"}]
         (b'"\xe9"', [], [], "save it as UTF-8"),
     ],
 )
+@pytest.mark.slow_except(8)
 def test_lines_option_sends_all_lines_or_none(tmp_path, monkeypatch, piped, data, options, bodies, text):
     monkeypatch.setattr("jmsclient.cli.send.BATCH_SIZE", 1)
     url, file = f"embedded:?store={tmp_path}/store", tmp_path / "orders.jsonl"

@@ -130,6 +130,7 @@ def test_records_without_an_envelope_are_restored_with_one_warning(saved):
         (lambda _: '{"message_id": null, "kind": "TEA", "body": 1, "properties": {}}', "damaged"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_damaged_line_is_reported_before_anything_is_sent(saved, damage, text):
     code, log = saved.send("--saved", text="\n".join([*map(json.dumps, saved.records), damage(saved.records[0])]))
     assert (code, "line 10: " in log, text in log, saved.browse("target")) == (2, True, True, []), log

@@ -94,6 +94,7 @@ def test_message_runs_once_every_unfinished_step_is_decided(jmsclient, history):
         (["17", "18", "--not-done"], "'18' has no unfinished step"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_wrong_decision_changes_nothing(jmsclient, history, arguments, text):
     record(history, reserve=RESERVED, pay=TIMED_OUT)
     record(history, "18", reserve=RESERVED)

@@ -32,6 +32,7 @@ CASES = {
 
 
 @pytest.mark.parametrize(("case", "form"), [*((case, "text") for case in CASES), ("message id", "json"), ("key", "json")])
+@pytest.mark.slow_except(2)
 def test_trace_finds_the_key_or_else_the_message_id(jmsclient, case, form):
     declaration, key, properties, has_key = CASES[case]
     jmsclient.write("app.py", APP.format(declaration=declaration, key=key, properties=properties))

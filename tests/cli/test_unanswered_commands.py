@@ -50,6 +50,7 @@ def store(tmp_path):
         ("list", 0),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_unreachable_history_fails_a_repair_that_may_have_missed_a_queue(store, monkeypatch, command, exit_code):
     def refuse(*_):
         raise HistoryUnavailableError("no answer")

@@ -46,6 +46,7 @@ result (DO-3).
 @pytest.mark.rule("DO-1", "DO-3")
 @pytest.mark.parametrize("selector", [None, "JMSPriority = 4"])
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
+@pytest.mark.slow_except(12)
 def test_each_default_outcome_symbol_is_applied_or_rejected(
     client: Client, connect: Connect, symbol: str | None, expected: Any, selector: str | None
 ) -> None:

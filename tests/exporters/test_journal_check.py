@@ -257,6 +257,7 @@ def test_check_command_prints_findings_and_sets_exit_code(tmp_path: Path, capsys
     assert main(["history", "check", str(tmp_path / "none.jsonl")]) == 2
 
 
+@pytest.mark.slow
 def test_check_needs_less_memory_than_the_journals_size():
     events = journal_lines("buffered", "claimed", "new", "completed", "acknowledged")
     usual = {"area": "trigger", "message_id": f"ID:{'0' * 36}", "delivery_count": 1, "attempt": 1}

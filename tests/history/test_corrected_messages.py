@@ -79,6 +79,7 @@ def logged(events, name, level):
 
 @pytest.mark.parametrize("orders", ["sqlite", "sql", FAKEREDIS, *REAL, *COMPACT], indirect=True)
 @pytest.mark.parametrize("on_error", ["dead_letter", "acknowledge"])
+@pytest.mark.slow_except(1)
 def test_correction_is_parked_and_a_copy_is_a_duplicate(orders, events, on_error):
     orders.run(FAULTY, FAULTY, CORRECTED, on_error=on_error)
     assert orders.runs_of_key() == [FAULTY]
@@ -100,6 +101,7 @@ def test_correction_is_parked_and_a_copy_is_a_duplicate(orders, events, on_error
     ],
     ids=str,
 )
+@pytest.mark.slow_except(2)
 def test_every_kind_of_trigger_parks_the_correction(orders, settings):
     for order in (FAULTY, CORRECTED):
         orders.connection.send("in", order)
@@ -220,6 +222,7 @@ def test_requeued_dead_letter_runs_with_an_edited_body(orders):
 
 @pytest.mark.parametrize("orders", ["sqlite", "sql", FAKEREDIS, *REAL, *COMPACT], indirect=True)
 @pytest.mark.parametrize(("second", "on_error"), [(CORRECTED, "dead_letter"), (CORRECTED, "acknowledge"), (FAULTY, "dead_letter")])
+@pytest.mark.slow_except(2)
 def test_only_a_correction_that_was_parked_during_the_run_outlasts_its_failure(orders, second, on_error):
     orders.hang = threading.Event()
     with orders.worker(concurrency=2, in_progress="in_doubt", on_error=on_error) as worker:

@@ -46,6 +46,7 @@ def replay_claim(token: str, failed_run: str, **fields: Any) -> Claim:
         ("done", "", False),
     ],
 )
+@pytest.mark.slow_except(9)
 def test_replayed_dead_letter_is_new_only_for_matching_failed_run(
     history: DocumentHistory, outcome: str | None, failed_run: str, is_new: bool
 ) -> None:

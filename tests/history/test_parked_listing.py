@@ -82,6 +82,7 @@ def test_scan_passes_messages_that_share_a_time(history):
         assert sorted(seen) == sorted(IDS)
 
 
+@pytest.mark.slow_except(1)
 def test_slow_reader_gets_the_true_time_of_parking(history):
     names = [str(number) for number in range(101)]
     park_all(history, names)

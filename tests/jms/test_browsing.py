@@ -39,6 +39,7 @@ def session(connection: Connection) -> Session:
 
 @pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("number", [0, 1, FIRST_PAGE_SIZE, FIRST_PAGE_SIZE + 1, 3 * MAX_PAGE_SIZE])
+@pytest.mark.slow_except(2)
 def test_browser_returns_all_messages_in_order_without_changing_delivery_counts(
     session: Session, put: Put, remaining_messages: RemainingMessages, number: int
 ) -> None:

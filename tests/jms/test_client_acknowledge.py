@@ -14,6 +14,7 @@ RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 CLIENT = AcknowledgeMode.CLIENT
 
 
+@pytest.mark.slow_except(1)
 def test_acknowledge_covers_all_messages_delivered_by_the_session(
     url: str, put: Put, remaining_messages: RemainingMessages
 ) -> None:

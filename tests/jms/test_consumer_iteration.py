@@ -165,6 +165,7 @@ def test_iteration_on_busy_session_is_refused_without_losing_messages(consumer: 
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.DUPS_OK])
+@pytest.mark.slow_except(1)
 def test_iteration_acknowledges_like_receive_in_non_auto_modes(
     connection: Connection, put: Put, remaining_messages: RemainingMessages, mode: AcknowledgeMode
 ) -> None:
@@ -180,6 +181,7 @@ def test_iteration_acknowledges_like_receive_in_non_auto_modes(
 
 
 @pytest.mark.parametrize(("released", "expected"), [(["a"], ["b", "c"]), (["a", "b", "c"], [])])
+@pytest.mark.slow_except(1)
 def test_message_released_concurrently_from_buffer_is_not_delivered(
     connection: Connection,
     put: Put,

@@ -57,6 +57,7 @@ def test_unreferenced_consumer_releases_its_buffer(connection: Connection, put: 
 
 
 @pytest.mark.rule("RA-25")
+@pytest.mark.slow_except(1)
 def test_consumer_in_reference_cycle_releases_buffer_when_collected(
     connection: Connection, put: Put, remaining_messages: RemainingMessages
 ) -> None:
@@ -119,6 +120,7 @@ def test_unreferenced_session_requeues_delivered_messages(
 
 
 @pytest.mark.rule("RA-25")
+@pytest.mark.slow_except(1)
 def test_unreferenced_connection_stops_its_background_thread(
     url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages
 ) -> None:

@@ -92,6 +92,7 @@ BACKOFF_DELAYS = (0.0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10.0, 10.0)
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.CLIENT])
+@pytest.mark.slow_except(1)
 def test_redelivery_delay_doubles_from_second_failure(
     clocked_connection: Connection, clock: ManualClock, put: Put, listener: FailingListener, mode: AcknowledgeMode
 ) -> None:

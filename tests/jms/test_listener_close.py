@@ -79,6 +79,7 @@ CLOSERS: dict[str, Callable[[Connection, Session, MessageConsumer], Callable[[],
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("closer", CLOSERS)
+@pytest.mark.slow_except(3)
 def test_close_waits_while_listener_makes_progress(
     clocked_connection: Connection, clock: ManualClock, busy_listener: Any, closer: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -103,6 +104,7 @@ def test_close_waits_while_listener_makes_progress(
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("closer", CLOSERS)
+@pytest.mark.slow_except(3)
 def test_close_times_out_on_stuck_listener_without_losing_messages(
     clocked_connection: Connection, clock: ManualClock, busy_listener: Any, closer: str
 ) -> None:

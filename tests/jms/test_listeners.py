@@ -121,6 +121,7 @@ def test_removing_listener_leaves_remaining_messages_buffered(connection: Connec
 
 
 @pytest.mark.parametrize(("policy", "total", "report"), [(DELIVER_CURRENT_QUEUE, 2, (0, 3)), (DELIVER_ALL_QUEUE, 5, (3, 0))])
+@pytest.mark.slow_except(1)
 def test_close_inside_listener_applies_close_policy_to_taken_messages(
     connection: Connection, put: Put, remaining_messages: RemainingMessages, policy: str, total: int, report: tuple[int, int]
 ) -> None:
@@ -278,6 +279,7 @@ def test_close_without_listener_discards_and_reports_taken_messages(connection: 
 
 
 @pytest.mark.rule("RA-19")
+@pytest.mark.slow_except(1)
 def test_close_times_out_and_can_be_called_again(
     clocked_connection: Connection, clock: ManualClock, put: Put, remaining_messages: RemainingMessages
 ) -> None:

@@ -233,6 +233,7 @@ def expected_after(loop):
 
 @pytest.mark.parametrize("wrap", [lambda consumer: consumer, passed_on, delegated], ids=["plain", "generator", "yield from"])
 @pytest.mark.parametrize("loop", [loop for loop in LOOPS if "async" not in loop.__name__])
+@pytest.mark.slow_except(15)
 def test_loop_is_settled_by_how_it_ended(url, left, loop, wrap):
     with connect(url) as connection, connection.create_session().create_consumer("Q") as consumer, suppress(KeyError, SystemExit):
         loop(lambda: wrap(consumer))
@@ -241,6 +242,7 @@ def test_loop_is_settled_by_how_it_ended(url, left, loop, wrap):
 
 @pytest.mark.parametrize("in_task", [False, True])
 @pytest.mark.parametrize("loop", [loop for loop in LOOPS if "async" in loop.__name__])
+@pytest.mark.slow_except(4)
 def test_async_loop_is_settled_by_how_it_ended(url, left, loop, in_task):
     async def main():
         async with aio.connect(url) as connection, await (await connection.create_session()).create_consumer("Q") as consumer:

@@ -78,6 +78,7 @@ BESIDE_THE_LOOP = pytest.mark.parametrize(
     ("error", "expected"),
     [(KeyError(), RETURNED), (KeyboardInterrupt(), RETURNED), (SystemExit(1), RETURNED), (SystemExit(0), RETURNED)],
 )
+@pytest.mark.slow_except(6)
 def test_close_in_finally_returns_message_after_failure(shop: Shop, closed: str, error: BaseException, expected: list[str]) -> None:
     with suppress(type(error)):
         try:
@@ -134,6 +135,7 @@ def test_close_from_another_thread_after_break_acknowledges(shop: Shop) -> None:
 
 @BESIDE_THE_LOOP
 @pytest.mark.parametrize(("fails", "expected"), [(False, ACKNOWLEDGED), (True, RETURNED)])
+@pytest.mark.slow_except(4)
 def test_close_beside_loop_leaves_message_to_next_step(shop: Shop, beside: Any, fails: bool, expected: list[str]) -> None:
     with suppress(KeyError):
         for _ in shop.consumer:

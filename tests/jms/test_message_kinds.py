@@ -69,6 +69,7 @@ def round_trip(connection: Connection, message: Message) -> Message:
 
 
 @pytest.mark.parametrize(("kind", "body"), BODIES)
+@pytest.mark.slow_except(8)
 def test_every_message_kind_round_trips(connection: Connection, kind: MessageKind, body: Any) -> None:
     received = round_trip(connection, Message(body, kind=kind))
     assert (received.kind, received.body) == (kind, body)

@@ -188,6 +188,7 @@ def test_send_requires_exactly_one_destination(connection: Connection) -> None:
     ],
     ids=lambda value: str(value),
 )
+@pytest.mark.slow_except(3)
 def test_invalid_send_arguments_raise_and_send_nothing(
     producer: Any, consumer: MessageConsumer, requested: dict[str, Any], error: type[Exception]
 ) -> None:

@@ -50,6 +50,7 @@ def test_bad_timeouts_are_refused_before_anything_happens(connection: Connection
 
 
 @pytest.mark.parametrize("timeout", [None, 2**63 - 1, float("inf")])
+@pytest.mark.slow_except(1)
 def test_unlimited_timeout_waits_for_message(connection: Connection, put: Put, timeout: Any) -> None:
     consumer = connection.create_session().create_consumer("Q")
     sent: list[float] = []
@@ -112,6 +113,7 @@ def test_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> N
 
 @pytest.mark.rule("RA-6")
 @pytest.mark.parametrize("size", range(1, 11))
+@pytest.mark.slow_except(5)
 def test_kept_and_taken_messages_are_delivered_in_arrival_order(
     connection: Connection, put: Put, size: int, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
@@ -152,6 +154,7 @@ def test_iteration_acknowledges_message_when_next_is_requested(
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("level", ["consumer", "session", "connection"])
+@pytest.mark.slow_except(1)
 def test_exception_in_with_block_requeues_current_message(
     url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages, level: str
 ) -> None:

@@ -66,6 +66,7 @@ def iterates(session: Session, queue: str, received: Deliveries, done: threading
 @pytest.mark.parametrize("queue", [KEPT, TAKEN], ids=["kept", "taken"])
 @pytest.mark.parametrize("mode", [AUTO, DUPS_OK])
 @pytest.mark.parametrize("consume", [listens, listens_and_raises, iterates])
+@pytest.mark.slow_except(5)
 def test_recover_redelivers_the_current_message(
     connection: Connection,
     put: Put,

@@ -194,6 +194,7 @@ def test_transacted_move_between_queues_is_atomic_despite_interrupts(url: str) -
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
+@pytest.mark.slow_except(1)
 def test_interrupted_browser_holds_no_messages(url: str) -> None:
     with connect(url) as filler:
         texts = [str(number) for number in range(300)]
@@ -271,6 +272,7 @@ def test_interrupted_close_still_withdraws_demand(
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize("resource", ["consumer", "session", "connection"])
+@pytest.mark.slow_except(2)
 def test_close_from_signal_handler_ends_blocked_receive(url: str, resource: str) -> None:
     """The interrupted receive returns None, and the close completes."""
     own_connection = connect(url)

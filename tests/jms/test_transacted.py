@@ -45,6 +45,7 @@ def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]
 # -- sends and receives in one transaction --
 
 
+@pytest.mark.slow_except(1)
 def test_sent_messages_become_visible_on_commit(
     session: Session, connection: Connection, remaining_messages: RemainingMessages
 ) -> None:
@@ -111,6 +112,7 @@ def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, rema
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10, None])
+@pytest.mark.slow_except(2)
 def test_rollback_redelivers_in_order_with_higher_counts(
     session: Session, put: Put, remaining_messages: RemainingMessages, prefetch: int | None
 ) -> None:
@@ -150,6 +152,7 @@ def test_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, pu
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
+@pytest.mark.slow_except(1)
 def test_closed_consumers_messages_stay_in_the_transaction(
     session: Session, put: Put, remaining_messages: RemainingMessages, end: str
 ) -> None:

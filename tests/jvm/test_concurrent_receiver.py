@@ -61,6 +61,7 @@ class Client:
 
 
 @pytest.mark.parametrize("seed", range(tries(200)))
+@pytest.mark.slow_except(10)
 def test_each_message_is_committed_once_and_only_after_its_accept(monkeypatch, seed):
     random = Random(seed)
     provider = FakeProvider(monkeypatch, random, 30, {name: random.choice([0, 0.1]) for name in ("commit", "receive", "close")})
@@ -99,6 +100,7 @@ def consumers_of(client):
 
 
 @pytest.mark.parametrize("seed", range(tries(100)))
+@pytest.mark.slow_except(4)
 def test_groups_keep_their_order_across_two_receivers(monkeypatch, seed):
     random = Random(seed)
     groups = random.choice([1, 5])
@@ -136,6 +138,7 @@ def test_suspended_receiver_gives_up_its_groups_but_not_an_exclusive_queue(
 
 
 @pytest.mark.parametrize(("max_consumers", "kept"), [(1, 1), (2, 1), (3, 2), (4, 3), (100, 4)])
+@pytest.mark.slow_except(2)
 def test_suspended_receiver_keeps_a_consumer_on_a_purging_queue(monkeypatch, max_consumers, kept):
     provider = FakeProvider(monkeypatch, Random(1), 0, {}, max_consumers=max_consumers, purges=True)
     client = Client(provider, concurrency=4, consumers=ConsumerPlan(handlers=4, limit=8, groups="expected"))

@@ -100,6 +100,7 @@ def assert_nothing_stays_open(broker):
 
 @each_product
 @each_seed
+@pytest.mark.slow_except(12)
 def test_producers_are_told_the_truth_and_messages_arrive_at_most_once_in_order(create_broker, product, seed):
     (broker, random), outcomes, finished = unreliable_broker(create_broker, product, seed), [], []
     timeline = broker.timeline
@@ -134,6 +135,7 @@ def test_producers_are_told_the_truth_and_messages_arrive_at_most_once_in_order(
 
 @each_product
 @each_seed
+@pytest.mark.slow_except(12)
 def test_transaction_arrives_whole_or_not_at_all_as_reported(create_broker, product, seed):
     broker, random = unreliable_broker(create_broker, product, seed)
     for turn in range(4):
@@ -194,6 +196,7 @@ def outgoing(contents, token="a"):
 
 @each_product
 @each_seed
+@pytest.mark.slow_except(12)
 def test_messages_of_handlers_arrive_once_in_order_unless_the_call_reports_otherwise(create_broker, product, seed):
     broker, random = unreliable_broker(create_broker, product, seed)
     handlers, calls = Handlers(broker), {}
@@ -540,6 +543,7 @@ def test_call_that_has_to_be_divided_warns_of_each_lost_message(create_broker, c
     ("product", "latency", "room", "count", "arrivals"),
     [("classic", 0.3, 99, 12, 12), ("classic", 0.3, 4, 8, 8), ("classic", 0.02, 999, 200, 200), ("artemis", 0.3, 2, 3, 1)],
 )
+@pytest.mark.slow_except(3)
 def test_call_that_is_too_slow_for_one_commit_is_divided(create_broker, caplog, route, product, latency, room, count, arrivals):
     broker, texts = create_broker(product, latency=latency, room=room), [f"a{number}" for number in range(count)]
 
@@ -609,6 +613,7 @@ def test_earlier_congestion_divides_no_call_that_fits(create_broker, route):
 
 @pytest.mark.parametrize("route", [Handlers, Relay])
 @each_seed
+@pytest.mark.slow_except(12)
 def test_each_message_with_an_id_arrives_at_most_once_or_its_drop_is_logged(create_broker, caplog, route, seed):
     broker, random = unreliable_broker(create_broker, "artemis", seed)
     caplog.set_level(logging.INFO, "jmsclient")

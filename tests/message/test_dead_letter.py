@@ -54,6 +54,7 @@ def test_new_failure_replaces_the_whole_record_except_the_failed_run():
     ("source", "moved", "kept"),
     [("orders", {}, False), ("DLQ", {}, True), ("failed", {}, True), ("DLQ", {"x-last-death-queue": "orders"}, False)],
 )
+@pytest.mark.slow_except(2)
 def test_forward_keeps_the_origin_only_of_a_real_dead_letter(source, moved, kept, arguments, prepare):
     worker = Worker()
 

@@ -83,6 +83,7 @@ def test_union_that_hides_a_member_is_refused(hint):
         model(cents=Annotated[int, msgspec.Meta(gt=0)]),
     ],
 )
+@pytest.mark.slow_except(3)
 def test_constraint_that_nothing_checks_is_refused(hint):
     for declare in (lambda: start(taking(hint)), lambda: by_type({"a": hint}), lambda: start(lambda: None, resolver=taking(hint))):
         with pytest.raises(ConfigurationError, match="would not be checked"):

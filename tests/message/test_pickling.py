@@ -27,6 +27,7 @@ def parts(message):
 
 @pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy, pickled])
 @pytest.mark.parametrize("body", [{"id": 17}, "tea", b"\x00", None])
+@pytest.mark.slow_except(3)
 def test_copy_of_a_received_message_is_equal_and_can_be_forwarded(duplicate, body):
     worker, pairs = Worker(), []
 

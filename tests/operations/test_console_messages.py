@@ -37,6 +37,7 @@ def test_in_doubt_decision_is_applied_and_attributed_to_the_signed_in_user(shop:
 
 
 @pytest.mark.parametrize(("act", "method"), [("retry", "requeue"), ("drop", "drop")])
+@pytest.mark.slow_except(1)
 def test_action_that_loses_its_connection_is_unknown_and_can_be_repeated(shop, monkeypatch, act, method):
     def lose_connection(*_):
         raise ConnectionLostError("cut")

@@ -77,6 +77,7 @@ def test_freeing_hung_handler_parks_its_message_and_runs_later_messages(open_sho
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
+@pytest.mark.slow
 def test_freeing_hung_handler_does_not_resume_trigger_suspended_by_retry_failure(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
     trigger = shop.worker.triggers["book"]
@@ -94,6 +95,7 @@ def test_freeing_hung_handler_does_not_resume_trigger_suspended_by_retry_failure
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
+@pytest.mark.slow
 def test_freeing_ends_only_that_handlers_lease_and_disables_nothing(open_shop: Callable[..., Shop], tmp_path: Path) -> None:
     shop = open_shop(concurrency=2, lease=300)
     shop.send("freed", "kept", hangs=True)

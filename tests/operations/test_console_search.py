@@ -31,6 +31,7 @@ def test_full_id_comes_first_and_another_services_after_ours(shop):
 
 
 @pytest.mark.parametrize(("service", "trigger"), [("billing", "book"), ("billing", "charge"), (None, "book"), (None, None)])
+@pytest.mark.slow_except(1)
 def test_another_services_key_does_not_hide_our_completed_message(shop, service, trigger):
     complete(shop)
     add_dead_letter(shop, service, trigger=trigger)
@@ -46,6 +47,7 @@ def test_timeline_of_another_services_dead_letter_lacks_our_steps(shop):
     assert [step["event"] for step in shop.get("message", key=theirs["key"])["steps"]] == ["sent"]
 
 
+@pytest.mark.slow
 def test_our_message_does_not_show_the_body_of_another_services_dead_letter(shop):
     complete(shop)
     add_dead_letter(shop, "billing", "billing.dead")
@@ -69,6 +71,7 @@ def fail(message: str):
 
 
 @pytest.mark.parametrize("journal", [True, False])
+@pytest.mark.slow_except(1)
 def test_each_trigger_has_its_own_result(open_shop, tmp_path, journal):
     shop = open_shop(journal=journal)
     start_worker(shop, tmp_path, shop.name, "mails", "mail", fail, retry=Retry(0, on=(ValueError,)), on_retry_failure="suspend")
@@ -81,6 +84,7 @@ def test_each_trigger_has_its_own_result(open_shop, tmp_path, journal):
 
 
 @pytest.mark.parametrize("journal", [True, False])
+@pytest.mark.slow_except(1)
 def test_dead_letter_of_one_trigger_does_not_hide_or_change_the_others_result(open_shop, tmp_path, journal):
     shop = open_shop(journal=journal)
     complete(shop)

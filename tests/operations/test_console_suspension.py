@@ -32,6 +32,7 @@ def resolve(request):
         ({"resolver": resolve, "on_retry_failure": "suspend"}, "TransientError: the bank is down"),
     ],
 )
+@pytest.mark.slow_except(1)
 def test_problem_has_the_last_error(open_shop, trigger, error):
     shop = open_shop(**trigger)
     if "resolver" in trigger:

@@ -39,6 +39,7 @@ def store(history, text, *brokers, key=None, trigger="quotes", **options):
     return record
 
 
+@pytest.mark.slow_except(1)
 def test_each_broker_gets_only_its_own_workers_messages(history, url, broker, receive):
     other_url = f"embedded:{uuid4().hex}"
     broker.administration.create_queue("answers")
@@ -65,6 +66,7 @@ def test_worker_sends_messages_with_a_shared_address_or_none_and_the_command_sen
         assert [message.text for message in receive("answers", 1)] == ["elsewhere"]
 
 
+@pytest.mark.slow_except(1)
 def test_key_keeps_its_order_if_older_messages_record_other_addresses(history, url, receive):
     for text, brokers in [("1", []), ("2", [url, "zone:1"]), ("3", [url])]:
         store(history, text, *brokers, key="Ada")

@@ -182,6 +182,7 @@ def test_command_reports_each_uuid(outbox, database, database_url, capsys):
 
 
 @pytest.mark.parametrize("kind", ["blocking", "async", "transaction"])
+@pytest.mark.slow_except(1)
 def test_handler_cancels_by_the_uuid_that_its_send_returned(jms, tmp_path, kind):
     worker, uuids, results = Worker(history="memory:"), [], []
 

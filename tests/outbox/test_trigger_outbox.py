@@ -73,6 +73,7 @@ def test_second_worker_relays_messages_left_by_first_worker(history, url, broker
         (in_transaction, {}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_every_kind_of_handler_sends_once_and_in_order(url, broker, receive, tmp_path, handler, settings, claimed):
     expected = send_orders(broker, 6, persistent=claimed)
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:

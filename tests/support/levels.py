@@ -3,19 +3,25 @@
 `make test` runs the quick tests, which are neither `real` nor `slow`. `.ci/run` adds the others, except those marked `full`, which
 are left to `.ci/run --full`. This plugin gives that marker to the tests that repeat a check. A test can also carry it directly.
 `--part` selects one of the parts that `.ci/run --full` runs as stages.
+
+Of a test that is marked `slow_except(count)`, that many cases stay quick. The others become `slow`, but never `full`.
+`--all-cases` keeps them all quick, for the stages that repeat the quick tests on other versions.
 """
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from fnmatch import fnmatchcase
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 QUICK = "not real and not slow"
 NO_QUICK_TESTS = re.compile(r"^pytestmark = .*\bmark\.(real|slow)\b", re.MULTILINE)
+IS_OUTSIDE_SAMPLE = pytest.StashKey[bool]()
 SELECTABLE_FIXTURES = frozenset({"artemis", "artemis_url", "classic", "classic_url", "shipped_artemis", "shipped_classic"})
 """Fixtures whose names `-k` also matches, so that it finds every test of these brokers."""
 
@@ -161,8 +167,34 @@ def part_of(test_id: str) -> str:
     return next((part for part, patterns in PARTS.items() if matches(test_id, patterns)), "rest")
 
 
+def sample_indexes(cases: int, size: int) -> set[int]:
+    """Choose `size` of the cases. The step shares no factor with their number, so that every parameter of the test varies."""
+    step = next(step for step in count(round(cases * 0.6)) if math.gcd(step, cases) == 1)
+    return {number * step % cases for number in range(min(size, cases))}
+
+
+def is_expensive(item: pytest.Item) -> bool:
+    return bool(item.get_closest_marker("real") or item.get_closest_marker("slow"))
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=list(PARTS), help="run only this part of the long tests")
+    parser.addoption("--all-cases", action="store_true", help="count all cases of a test that is marked slow_except as quick")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Apply `slow_except` while a test has all its cases, so that no selection, such as `--last-failed`, changes the sample."""
+    items = yield
+    marker = items[0].get_closest_marker("slow_except") if isinstance(items, list) and items else None
+    if marker is not None and not collector.config.getoption("all_cases", False):
+        cases = [item for item in items if not is_expensive(item)]
+        sample = sample_indexes(len(cases), *marker.args)
+        for index, case in enumerate(cases):
+            if index not in sample:
+                case.add_marker(pytest.mark.slow)
+                case.stash[IS_OUTSIDE_SAMPLE] = True
+    return items
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -176,7 +208,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.option.markexpr == QUICK:
         return
-    expensive = {item.nodeid: item for item in items if item.get_closest_marker("real") or item.get_closest_marker("slow")}
+    expensive = {item.nodeid: item for item in items if is_expensive(item) and IS_OUTSIDE_SAMPLE not in item.stash}
     all_ids = set(expensive)
     for test_id, item in expensive.items():
         item.extra_keyword_matches.update(SELECTABLE_FIXTURES.intersection(item.fixturenames))

@@ -116,6 +116,7 @@ def retry_dead_letters(connection, history, count):
 
 
 @pytest.mark.parametrize("id_from", [None, "properties.order"])
+@pytest.mark.slow_except(1)
 def test_retried_dead_letters_of_a_join_run_as_a_set_and_reach_no_other_subscription(jms, tmp_path, id_from):
     with open_history(f"sqlite:{tmp_path / 'history.db'}") as history, connect(jms.url) as connection:
         jms.run(worker := join_worker(handled := [], id_from, history=history, name="failing"), history=history)

@@ -66,6 +66,7 @@ def exchange(server: HttpServer, request: bytes) -> bytes:
     ],
     ids=["nothing", "half a line", "half a request", "TLS", "rubbish", "endless", "half a body", "half of the next one"],
 )
+@pytest.mark.slow_except(2)
 def test_malformed_request_is_closed_and_other_clients_are_served(
     server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, prefix: bytes
 ) -> None:

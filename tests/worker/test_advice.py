@@ -23,6 +23,7 @@ class Receipt(msgspec.Struct):
     [("2m", True), ("120", True), (datetime(2030, 1, 1, tzinfo=UTC), True), (120, False), (timedelta(minutes=2), False)],
 )
 @pytest.mark.parametrize("grouped", [False, True])
+@pytest.mark.slow_except(2)
 def test_unusable_retry_after_is_reported(jms, caplog, retry_after, warns, grouped):
     worker = Worker(history="memory:")
 
@@ -89,6 +90,7 @@ def test_generator_is_told_how_to_send():
 )
 @pytest.mark.parametrize("settings", [{}, {"timeout": 30}])
 @pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.slow_except(5)
 def test_returned_message_gets_one_warning(jms, caplog, request, result, warnings, settings, is_async):
     async def book_async(order: str):
         return result

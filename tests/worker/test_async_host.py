@@ -255,6 +255,7 @@ async def test_cancelled_application_gives_its_handlers_the_grace_period(
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("begun", [True, False], ids=["while it waits", "before its first step"])
 @run_on_new_loop
+@pytest.mark.slow_except(2)
 async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms, transacted: bool, begun: bool) -> None:
     worker, loop = Worker(history="sqlite:unused.db"), asyncio.get_running_loop()
 

@@ -87,6 +87,7 @@ def open_shared(request, stack, tmp_path, connect):
     return lambda: stack.enter_context(opener())
 
 
+@pytest.mark.slow_except(2)
 def test_second_service_on_a_topic_is_refused_until_the_first_stops(service, open_shared, events):
     trigger = uuid4().hex
     shipping = service("shipping", open_shared(), name=trigger)
@@ -136,6 +137,7 @@ def test_worker_without_a_name_is_another_service(service, stack, tmp_path):
         ("billing", None, {}, 0),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_second_worker_without_a_name_is_warned(service, history, events, name, namespace, settings, warnings):
     with service(name, history(namespace=namespace), **settings), service(name, history(namespace=namespace), **settings):
         assert ["Set Worker(name=…)" in text for text in texts(events, "namespace_unnamed")] == [True] * warnings
@@ -152,6 +154,7 @@ def test_second_worker_without_a_name_is_warned(service, history, events, name, 
         ({"subscription": "shared"}, {"subscription": "shared"}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_services_that_skip_nothing_are_only_warned(service, history, events, first, second):
     with service("billing", history(), **first), service("shipping", history(), **second):
         assert len(texts(events, "namespace_differs")) == 2

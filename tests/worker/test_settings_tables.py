@@ -66,6 +66,7 @@ VARIABLE = {"TRIGGERS__PRICES_EU__PREFETCH": "5"}
         ("", {"DESTINATIONS__PRICES_EU__READ_AHEAD_ALLOWED": "yes"}, {}, "destination", Queue("prices.eu", read_ahead_allowed=1)),
     ],
 )
+@pytest.mark.slow_except(5)
 def test_most_specific_setting_takes_precedence(configure, text, variables, code, key, expected):
     configure(text, **variables)
     with worker_on("prices.eu", **code) as worker:

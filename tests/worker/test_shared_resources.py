@@ -130,6 +130,7 @@ def test_triggers_keep_their_senders_open_when_one_session_cannot_hold_them_all(
 
 
 @both_paths
+@pytest.mark.slow_except(1)
 def test_hanging_sends_delay_no_other_trigger_and_their_resources_are_released(url, client, hanging, monkeypatch, outbox):
     monkeypatch.setattr(shared_sessions, "IDLE_TIMEOUT", 0.05)
     monkeypatch.setattr(send_resources, "THREAD_IDLE_TIMEOUT", 0.05)

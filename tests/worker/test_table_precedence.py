@@ -124,6 +124,7 @@ def test_precedence_decides_between_ordered_and_concurrency(configure, shown, or
         ("triggers.prices.read_ahead_messages = 20", {"options": TriggerOptions(read_ahead_messages=0)}, 0),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_size_of_read_ahead_follows_the_precedence(configure, shown, tables, settings, size):
     configure(tables)
     rows, _ = shown(worker := worker_on(PRICES, **settings))

@@ -43,6 +43,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("data", "kind", "text"), ANSWERS.values(), ids=ANSWERS.keys())
 @pytest.mark.parametrize("stays", [False, True], ids=["closes", "stays"])
+@pytest.mark.slow_except(6)
 def test_non_amqp_1_0_response_is_identified_in_the_error(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
     silent = stays and kind is ConnectionLostError
     with server(responds_with(data, keep_open=stays)) as port:
@@ -223,6 +224,7 @@ BAD_CERTIFICATES = [
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
 @pytest.mark.parametrize(("name", "query", "text"), BAD_CERTIFICATES, ids=[row[0] for row in BAD_CERTIFICATES])
+@pytest.mark.slow_except(2)
 def test_invalid_server_certificate_is_refused_with_reason(certificates: Path, host: str, name: str, query: str, text: str) -> None:
     with tls_server(certificates, name, responds_with(b"")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}{query.format(ca=certificates / 'ca.pem')}", 5)
@@ -306,6 +308,7 @@ def test_disabled_verification_connects_and_warns_once(certificates: Path, caplo
     assert "ca_file=" in warnings[0]
 
 
+@pytest.mark.slow
 def test_tls_to_plain_port_suggests_amqp_scheme() -> None:
     with Peer() as peer:
         error = refused(f"amqps://127.0.0.1:{peer.port}")

@@ -99,6 +99,7 @@ def test_announced_backup_changes_only_host_and_port(entry, authority):
         ("amqp:internal-error", "Failed to consume from queue 'q' in vhost '/': noproc"),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_consumer_waits_for_queue_whose_node_is_down(peer, when, name, description):
     refusals, accepted, received = [], [], []
 

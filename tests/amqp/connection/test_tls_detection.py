@@ -44,6 +44,7 @@ def selective_server(understood: bytes, answer: bytes) -> Iterator[int]:
     ("scheme", "understood", "answer", "fix"),
     [("amqp", HELLO, ALERT, "write the URL as amqps://"), ("amqps", SASL_HEADER, SASL_HEADER, "write amqp://")],
 )
+@pytest.mark.slow_except(1)
 def test_tls_mismatch_on_silent_port_is_detected_before_timeout(scheme: str, understood: bytes, answer: bytes, fix: str) -> None:
     with selective_server(understood, answer) as port:
         began = time.monotonic()

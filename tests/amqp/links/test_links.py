@@ -898,6 +898,7 @@ def test_session_close_rolls_back_open_transaction(peer: Peer, connect: Connect)
 # -- idle timeouts, cleanup and robustness -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_silent_peer_is_detected_by_idle_timeout(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?idle_timeout=2")
     client.receive()
@@ -941,6 +942,7 @@ def test_non_ascii_destination_name_is_sent_unchanged(peer: Peer, connect: Conne
 
 
 @pytest.mark.parametrize("seed", range(25))
+@pytest.mark.slow_except(6)
 def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, seed: int) -> None:
     """After a frame with random bytes or a wrong size, the loss is reported once and no call blocks."""
     rng = random.Random(seed)

@@ -28,6 +28,7 @@ def wait_for_decision(events):
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
 @pytest.mark.parametrize("failure", ["protocol error", "attach timeout", "selector not applied"])
+@pytest.mark.slow_except(2)
 def test_link_error_does_not_close_durable_subscription(peer, connect, kind, failure):
     client = connect(peer.url, client_id="me")
     spec = {"destination": Topic("t"), "kind": kind, "name": "s"}

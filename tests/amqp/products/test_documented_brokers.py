@@ -21,6 +21,7 @@ ROWS: list[tuple[str, str, int]] = [
 
 
 @pytest.mark.parametrize(("provider", "address", "count"), ROWS, ids=[row[0] for row in ROWS])
+@pytest.mark.slow_except(1)
 def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, provider: str, address: str, count: int) -> None:
     """Without the capability `queue`, IBM MQ treats the address as a topic."""
     sources: list[Any] = []

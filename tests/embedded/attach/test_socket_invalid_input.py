@@ -74,6 +74,7 @@ def test_random_bytes_close_connection_without_corrupting_broker(holder: Client,
         pytest.param(struct.pack(">II", 60_004, 60_000) + b"[" * 60_000, id="nested too deeply"),
     ],
 )
+@pytest.mark.slow_except(4)
 def test_invalid_frame_logs_once_and_closes_only_its_connection(holder: Client, store: Path, data: bytes, greet: bool) -> None:
     other = AttachedClient(store)
     with EventRecorder() as recorder, RawClient(store, greet=greet) as raw:
@@ -143,6 +144,7 @@ def test_extreme_demand_values_are_handled(holder: Client, store: Path, count: i
     ],
     ids=str,
 )
+@pytest.mark.slow_except(2)
 def test_message_with_invalid_header_is_rejected(holder: Client, store: Path, header: dict[str, Any]) -> None:
     """The broker orders all messages by time and priority, so an invalid value would stop the broker and its store."""
     with RawClient(store) as raw:

@@ -59,6 +59,7 @@ MISSING_DESTINATION_CALLS: dict[str, Call] = {
 
 
 @pytest.mark.parametrize("call", MISSING_DESTINATION_CALLS)
+@pytest.mark.slow_except(7)
 def test_missing_or_invalid_destination_is_rejected(client: Client, call: str) -> None:
     before = _prepare(client)
     with pytest.raises(InvalidDestinationError):
@@ -139,6 +140,7 @@ INVALID_CALLS |= {
 
 
 @pytest.mark.parametrize("call", INVALID_CALLS)
+@pytest.mark.slow_except(26)
 def test_invalid_argument_is_rejected_without_side_effects(client: Client, call: str) -> None:
     before = _prepare(client)
     with pytest.raises(ConfigurationError) as raised:

@@ -79,6 +79,7 @@ def test_send_to_full_queue_times_out_without_enqueuing(
     assert timed_client.stats().blocked_senders == 0
 
 
+@pytest.mark.slow_except(1)
 def test_blocked_senders_are_admitted_in_fifo_order(
     client: Client, connection: Connection, url: str, maximum: dict[str, Any]
 ) -> None:

@@ -95,6 +95,7 @@ def test_commit_is_atomic_when_process_is_killed(connect: Connect, tmp_path: Pat
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["before the end", *range(1, 5), "after the end"])
+@pytest.mark.slow_except(2)
 def test_kill_during_rollback_loses_no_messages(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
     run(file, point, "rollback")

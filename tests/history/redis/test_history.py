@@ -170,6 +170,7 @@ def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> 
 
 
 @pytest.mark.rule("TR-49")
+@pytest.mark.slow
 def test_trigger_operation_timeout_limits_history_calls(silent_server: int) -> None:
     durations: list[float] = []
     for _ in range(3):  # the fastest of three attempts counts, because the machine may be busy

@@ -350,6 +350,7 @@ class Ledger:
     ],
     ids=["retried", "retried-often", "dead-lettered", "redelivered", "redelivered-often"],
 )
+@pytest.mark.slow_except(2)
 def test_serial_trigger_keeps_its_order_after_a_rollback(backend, tmp_path, fail, failures, settings, written):
     ledger = Ledger(backend, tmp_path, fail, {"3": failures}, **settings)
     with ledger.history, ledger.worker:

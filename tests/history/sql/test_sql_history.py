@@ -357,6 +357,7 @@ def test_handler_receives_transaction_by_annotation(backend: ScriptedBackend, so
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("how", ["commit", "rollback"])
 @pytest.mark.parametrize("keeps_writing", [False, True])
+@pytest.mark.slow_except(3)
 def test_handler_that_commits_or_rolls_back_is_dead_lettered(
     backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, keeps_writing: bool
 ) -> None:
@@ -391,6 +392,7 @@ def test_handler_that_commits_or_rolls_back_is_dead_lettered(
 
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize(("how", "runs"), [("commit", 1), ("COMMIT", 1), ("rollback", 2), ("SAVEPOINT mine", 2)])
+@pytest.mark.slow_except(3)
 def test_failed_handler_is_retried_unless_it_has_committed(backend, source, history, how, runs) -> None:
     name, attempts = uuid4().hex, []
     worker = Worker(backend.url, history=history)
@@ -638,6 +640,7 @@ def test_trigger_that_cannot_provide_transaction_is_rejected(
 
 
 @pytest.mark.rule("TR-44")
+@pytest.mark.slow_except(1)
 def test_expired_rows_are_purged_automatically(source: Any, history: SqlHistory) -> None:
     for number in range(20):
         history.claim(QUEUE, str(number), history_ttl=1.0)

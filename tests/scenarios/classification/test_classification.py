@@ -62,11 +62,13 @@ def check(cells: Iterable[Cell], history_for: Callable[[Cell], AbstractContextMa
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
+@pytest.mark.slow_except(3)
 def test_example_matches_specification(name: str, tmp_path: Path) -> None:
     check([EXAMPLES[name]], partial(local_history, tmp_path))
 
 
 @pytest.mark.parametrize("chunk", range(QUICK_CHUNKS))
+@pytest.mark.slow_except(1)
 def test_sample_matches_specification(chunk: int, tmp_path: Path) -> None:
     check(pairwise_sample()[chunk::QUICK_CHUNKS], partial(local_history, tmp_path))
 

@@ -46,6 +46,7 @@ def subject_with(rig, values):
     "number",
     [pytest.param(number, marks=[pytest.mark.slow] * (number >= QUICK_CONFIGURATIONS)) for number in range(len(CONFIGURATIONS))],
 )
+@pytest.mark.slow_except(2)
 def test_each_remedy_removes_its_mark(number, tmp_path):
     configuration = CONFIGURATIONS[number]
     with Rig(configuration, tmp_path).opened() as rig:

@@ -73,6 +73,7 @@ def test_worker_does_what_each_line_says(number, repetitions, tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(QUICK_LINES))
+@pytest.mark.slow_except(6)
 def test_worker_does_what_a_sample_of_lines_says(seed, tmp_path):
     situation = SITUATIONS[seed % len(SITUATIONS)]
     shuffled = random.Random(seed).sample(configurations(), len(configurations()))

@@ -29,6 +29,7 @@ def history_schema():
         ("trace order-1", "visible"),
     ],
 )
+@pytest.mark.slow_except(4)
 def test_read_only_command_leaves_store_unchanged(unpack, capsys, version, command, output):
     unpack(f"store-{version}")
     before = Path("store.db").read_bytes()

@@ -13,6 +13,7 @@ from tests.scenarios.semantics.scenario import run_scenario
 
 
 @pytest.mark.parametrize("case", PAIRS, ids=str)
+@pytest.mark.slow_except(8)
 def test_broker_with_store_matches_model(case: Case, tmp_path: Path) -> None:
     with embedded(tmp_path / "store") as provider:
         run_scenario(case, provider)

@@ -303,6 +303,7 @@ def run_check(context: CheckContext, name: str) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.slow_except(8)
 def test_injected_fault_fails_its_check(fault: str) -> None:
     inject, name = FAULTS[fault]
     with pytest.MonkeyPatch.context() as patch:

@@ -61,6 +61,7 @@ def fraction(message):
         (Fraction, Fraction(1, 2), Fraction(1, 2)),
     ],
 )
+@pytest.mark.slow_except(3)
 def test_plain_data_is_converted_and_other_objects_are_passed(jms, hint, decoded, expected):
     worker, bodies = recording_worker(hint, decode=lambda message: decoded)
     jms.run(worker)
@@ -259,6 +260,7 @@ TAGGED = Annotated[create_model("A", kind=(Literal["a"], ...)) | create_model("B
         lambda message: msgspec.convert(message.body, dict[str, Literal["a"]]),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_validation_error_of_a_decoder_shows_no_values(jms, caplog, decode, id_from):
     jms.run(recording_worker(Any, decode=decode, id_from=id_from)[0])
     jms.send("in", {"kind": "asthma"})

@@ -32,6 +32,7 @@ def book(message: Message) -> None: ...
     ids=["depth", "length", "objects", "values", "members"],
 )
 @pytest.mark.parametrize("setting", ["id_from", "order_by"])
+@pytest.mark.slow_except(2)
 def test_message_over_limit_is_dead_lettered_with_reason(jms, setting, create_body, encoding, reason):
     worker = Worker(history="memory:")
     worker.trigger("orders", **{setting: "body.id"})(book)
@@ -46,6 +47,7 @@ def test_nested_key_within_the_limits_is_encoded_as_nested_json_strings():
 
 
 @pytest.mark.parametrize("charset", [None, "utf-8", "utf-16"])
+@pytest.mark.slow_except(1)
 def test_brackets_inside_strings_do_not_count_towards_json_limits(charset):
     def parse(text):
         return json_text.parse_json(text.encode(charset) if charset else text)

@@ -149,6 +149,7 @@ def test_unusable_resolver_is_refused(resolver, problem):
 
 
 @pytest.mark.parametrize(("kind", "annotation", "expected"), [("and", list[Order], [Order(1), Order(2)]), ("xor", Order, Order(2))])
+@pytest.mark.slow_except(1)
 def test_resolver_of_a_join_takes_what_its_handler_takes(jms, kind, annotation, expected):
     def handle(orders):
         handled.append(orders)

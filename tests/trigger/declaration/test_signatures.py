@@ -97,6 +97,7 @@ def without_wraps(function):
         (ClassDecorator(flag), False),
     ],
 )
+@pytest.mark.slow_except(3)
 def test_handler_gets_the_body_and_keeps_its_defaults(handler, second, jms):
     delivery = Delivery.of(ORDER)
     assert bind(handler)(delivery.message, delivery) == (ORDER, second)

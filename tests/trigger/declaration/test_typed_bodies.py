@@ -68,12 +68,14 @@ def handled(hint, body):
         (Price | str, "hello", "hello"),
     ],
 )
+@pytest.mark.slow_except(3)
 def test_valid_body_is_converted_to_annotated_type(hint, body, expected):
     assert handled(hint, body) == expected
 
 
 @pytest.mark.parametrize("hint", [Placed, Placed | Paid, Price | Refund, Price | None])
 @pytest.mark.parametrize("body", ['{"due": "hush"}', '{"net": NaN}'])
+@pytest.mark.slow_except(2)
 def test_error_for_an_invalid_body_names_the_field_but_not_its_value(hint, body):
     text = handled(hint, body)
     assert "field" in text

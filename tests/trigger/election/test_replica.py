@@ -131,6 +131,7 @@ def describe_sources(monkeypatch, **changes):
     ],
     ids=str,
 )
+@pytest.mark.slow_except(1)
 def test_standby_takes_nothing_until_the_active_replica_stops(deployment, settings):
     first, second = (deployment.start(name, **settings) for name in "ab")
     assert (first.role, second.role, second.state, second.running) == ("active", "standby", "enabled", True)
@@ -168,6 +169,7 @@ def test_other_selectors_brokers_and_queues_have_their_own_leases(deployment):
     assert [trigger.role for trigger in triggers] == ["active"] * 4
 
 
+@pytest.mark.slow
 def test_consumer_with_another_selector_does_not_prolong_the_wait_for_a_dead_replica(deployment):
     deployment.start("other", selector="customer = 'Grace'")
     first, second = (deployment.start(name, selector="customer = 'Ada'") for name in "ab")

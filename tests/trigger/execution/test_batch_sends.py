@@ -65,6 +65,7 @@ def too_large(*names):
 
 @pytest.mark.parametrize("mode", [SendMode.PIPELINED, SendMode.SINGLY])
 @pytest.mark.parametrize("refused", [["m0"], ["m1"], ["m3"], ["m1", "m2"], ["m0", "m1", "m2", "m3"]], ids=str)
+@pytest.mark.slow_except(2)
 def test_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refused):
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
     shop.fault = too_large(*refused)

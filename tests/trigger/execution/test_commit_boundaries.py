@@ -49,6 +49,7 @@ def handlers(begin, release):
 
 
 @pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
+@pytest.mark.slow_except(1)
 def test_stop_during_an_outage_leaves_a_message_in_doubt_only_if_its_handler_is_still_running(shop, release, monkeypatch, kind):
     monkeypatch.setattr(shutdown, "CLEANUP_TIMEOUT", 1.0 if kind == "async_session" else 0.05)
     backend, reruns = shop.backend, []

@@ -46,6 +46,7 @@ def start(worker):
     [{}, {"concurrency": 3}, {"timeout": 60}, {"transacted": True}, {"options": TriggerOptions(own_loop=True)}],
     ids=lambda settings: next(iter(settings), "serial"),
 )
+@pytest.mark.slow_except(4)
 def test_handler_sees_the_applications_value_and_no_other_calls(jms, seen, visit, form, settings):
     def with_delivery(delivery: Delivery):
         visit()

@@ -86,6 +86,7 @@ def without_collector():
         ("resolver", {}),
     ],
 )
+@pytest.mark.slow_except(3)
 def test_variables_of_failed_calls_are_freed(without_collector, function, settings):
     converter = Converter()
     handler = getattr(converter, function)

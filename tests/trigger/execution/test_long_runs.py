@@ -31,6 +31,7 @@ def release():
         ("blocks", {}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_source_line_of_a_running_handler_is_found_without_sys_current_frames(jms, release, monkeypatch, form, settings):
     def plain(body: str):
         release.wait(30)
@@ -58,6 +59,7 @@ def test_source_line_of_a_running_handler_is_found_without_sys_current_frames(jm
 
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"timeout": 600}, {"transacted": True}, {"batch": 2}])
+@pytest.mark.slow_except(2)
 def test_source_line_is_found_for_a_handler_from_an_installed_package(jms, release, monkeypatch, settings):
     """All frames count as library code here, so the handler must be identified by the frame that calls it."""
 

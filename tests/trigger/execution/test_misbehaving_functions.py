@@ -70,6 +70,7 @@ def handler(mode: str, error: BaseException) -> Callable[..., Any]:
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "batch", "transacted"])
 @pytest.mark.parametrize("error", UNUSUAL_ERRORS, ids=lambda error: type(error).__name__)
+@pytest.mark.slow_except(9)
 def test_any_handler_exception_dead_letters_message_and_trigger_continues(
     backend: ScriptedBackend, events: list[Event], error: BaseException, mode: str
 ) -> None:
@@ -89,6 +90,7 @@ def test_any_handler_exception_dead_letters_message_and_trigger_continues(
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("after", [None, 0, "soon", float("nan"), float("inf"), -1, True, timedelta(milliseconds=1)], ids=repr)
+@pytest.mark.slow_except(2)
 def test_transient_error_subclass_is_retried_even_if_its_retry_after_value_is_invalid(backend: ScriptedBackend, after: Any) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history="memory:")
@@ -189,6 +191,7 @@ async def async_generator() -> AsyncGenerator[int]:
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("concurrency", [1, 2])
 @pytest.mark.parametrize("make", [lambda: coroutine(), generator, async_generator])
+@pytest.mark.slow_except(2)
 def test_sync_handler_returning_coroutine_or_generator_fails(
     backend: ScriptedBackend, make: Callable[[], Any], concurrency: int
 ) -> None:

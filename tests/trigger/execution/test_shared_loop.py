@@ -150,6 +150,7 @@ def test_each_trigger_adds_threads_for_to_thread(jms, monkeypatch):
 
 
 @pytest.mark.parametrize("case", ["shared loop", "own loop", "async lifespan", "transacted", "join"])
+@pytest.mark.slow_except(2)
 def test_every_concurrent_call_gets_a_thread_for_to_thread(case):
     calls = 34  # asyncio's own pool has at most 32 threads
     together, url = threading.Barrier(calls + 1, timeout=TIMEOUT), f"embedded:{uuid4().hex}"

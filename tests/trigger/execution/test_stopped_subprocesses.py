@@ -57,6 +57,7 @@ def run(jms, convert, *, stops, **settings):
 
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("convert", [checked, wrapped, inspected, pooled])
+@pytest.mark.slow_except(2)
 def test_message_is_in_doubt_as_after_a_crash(convert, transacted):
     with Jms() as jms:
         run(jms, convert, stops=True, transacted=transacted)

@@ -114,6 +114,7 @@ def test_liveness_fails_only_while_resolvers_hold_every_handler(backend, server)
 
 @pytest.mark.rule("OP-1")
 @pytest.mark.parametrize("case", ["default pool", "own pool", "resolver", "pool per call", "untimed job"])
+@pytest.mark.slow_except(1)
 def test_liveness_fails_only_while_timed_out_jobs_hold_a_whole_pool(backend, server, monkeypatch, case):
     monkeypatch.setattr("jmsclient.worker.loops.EXECUTOR_THREADS", 1)  # for each of two triggers
     monkeypatch.setattr("jmsclient.trigger.execution.executor.CLEANUP_TIMEOUT", 0.01)

@@ -68,6 +68,7 @@ STARTS = {
 
 
 @pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
+@pytest.mark.slow_except(2)
 def test_message_is_in_doubt_if_its_handler_times_out_while_awaiting_a_thread(jms, release, start):
     ran = []
 

@@ -313,6 +313,7 @@ def test_rollback_of_unrelated_transaction_does_not_acknowledge_message() -> Non
 @pytest.mark.parametrize("history", [None, "memory:"])
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize("cause", [None, MessageTooLargeError("2 MB")], ids=["known id", "too large"])
+@pytest.mark.slow_except(2)
 def test_commit_that_is_refused_permanently_fails_its_message_after_one_run(backend, monkeypatch, history, concurrency, cause):
     error = TransactionRolledBackError("refused") if cause else DuplicateIdError("a known id")
     error.__cause__ = cause

@@ -44,6 +44,7 @@ async def with_async_session(queue: str, session: aio.Session):
         (with_async_session, {"transacted": True}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_splitter_is_warned_once_per_destination(jms, events, split, settings):
     worker = Worker(history="memory:")
     worker.trigger("orders", **settings)(split)

@@ -65,6 +65,7 @@ def worker_with(backend, resolver, handled, *, is_async=False, **settings):
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("wrapper", WRAPPERS)
+@pytest.mark.slow_except(4)
 def test_wrapped_async_resolver_decides(backend, wrapper, is_async):
     handled = []
     with worker_with(backend, WRAPPERS[wrapper](is_new), handled, is_async=is_async):

@@ -63,6 +63,7 @@ class Handlers:
 )
 @pytest.mark.parametrize("has_history", [False, True])
 @pytest.mark.usefixtures("fixed_read_ahead")
+@pytest.mark.slow_except(6)
 def test_no_non_persistent_message_starts_after_the_stop_request(broker, events, handler, settings, has_history):
     handlers, history = Handlers(), MemoryHistory()
     worker = Worker(broker.url, history=history if has_history else None)

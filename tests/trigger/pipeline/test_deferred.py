@@ -284,6 +284,7 @@ def test_suspended_trigger_releases_deferred_messages(
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("action", ["stop", "disable"])
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
+@pytest.mark.slow_except(2)
 def test_stop_and_disable_release_deferred_messages(
     backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, action: str, settings: dict[str, Any]
 ) -> None:

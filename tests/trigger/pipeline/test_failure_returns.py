@@ -123,6 +123,7 @@ def waiting(backend):
 
 @pytest.mark.parametrize("has_history", [True, False])
 @pytest.mark.parametrize("form", FORMS, ids=str)
+@pytest.mark.slow_except(2)
 def test_early_resumes_return_each_message_at_most_once(backend, suspended, durable, form, has_history):
     send(backend)
     shop = suspended(durable if has_history else None, **form)
@@ -241,6 +242,7 @@ def test_hold_limit_returns_a_kept_message_despite_resumes(backend, suspended, c
 @pytest.mark.parametrize("limit", [2, 4])
 @pytest.mark.parametrize("has_history", [True, False])
 @pytest.mark.parametrize("action", ["dead_letter", "acknowledge"])
+@pytest.mark.slow_except(2)
 def test_max_deliveries_ends_only_the_message_that_always_fails(backend, suspended, durable, limit, has_history, action):
     send(backend)
     options = TriggerOptions(on_max_deliveries=action)

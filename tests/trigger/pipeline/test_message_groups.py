@@ -26,6 +26,7 @@ Q = "queue:///rows"
         ({}, None),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_overlapping_groups_get_one_warning(caplog, settings, advice):
     worker = Worker()
 

@@ -365,6 +365,7 @@ def polls(monkeypatch: pytest.MonkeyPatch, history: DocumentHistory) -> list[int
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"concurrency": 3, "order_by": lambda message: "one key"}])
+@pytest.mark.slow_except(2)
 def test_decided_messages_run_page_after_page(
     backend: ScriptedBackend, history: DocumentHistory, polls: list[int], settings: dict[str, Any]
 ) -> None:
@@ -444,6 +445,7 @@ def test_decided_and_new_messages_run_once_if_a_commit_takes_every_delivered_mes
         ({"concurrency": 2}, ["001", "002", "003", "004", "005", "006", "007"]),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_decided_message_that_cannot_run_waits_for_timed_poll_and_keeps_its_order(
     backend: ScriptedBackend, history: DocumentHistory, polls: list[int], settings: dict[str, Any], expected: list[str]
 ) -> None:
@@ -569,6 +571,7 @@ def park_large(history: DocumentHistory, count: int) -> list[str]:
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("order_by", [None, "body.missing", lambda message: message.text[3]], ids=["serial", "no key", "one key"])
+@pytest.mark.slow_except(2)
 def test_large_decided_messages_run_whole_and_wait_without_their_bodies(backend, history, order_by):
     ids, ran, held, started = park_large(history, 6), [], [], threading.Event()
     worker = Worker(backend.url, history=history)

@@ -225,6 +225,7 @@ def test_in_doubt_message_is_parked_once_with_full_copy(backend: ScriptedBackend
 
 
 @pytest.mark.rule("TR-35")
+@pytest.mark.slow
 def test_copy_of_running_message_is_deferred_then_acknowledged_as_duplicate(
     backend: ScriptedBackend, history: DocumentHistory
 ) -> None:

@@ -112,6 +112,7 @@ def test_waiting_messages_are_exempt_only_within_the_limit_of_the_connection(tmp
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("policy", ["suspend", "throw"])
+@pytest.mark.slow_except(1)
 def test_abandoned_call_suspends_only_a_trigger_that_suspends_on_failures(start, is_async, policy):
     answer = threading.Event()
 

@@ -42,6 +42,7 @@ def verbs(backend):
     ],
     ids=lambda settings: "-".join(settings),
 )
+@pytest.mark.slow_except(3)
 def test_stop_runs_prefetched_messages(backend, history, settings):
     backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS])
     worker, ran, failures = Worker(backend.url, history=history), [], ["03"] if "retry" in settings else []
@@ -142,6 +143,7 @@ def test_worker_restarts_release_no_messages_on_rabbitmq(request, broker, query)
 @pytest.mark.rule("TR-30")
 @pytest.mark.parametrize("order", [{}, {"concurrency": 3, "order_by": "key"}, {"transacted": True}])
 @pytest.mark.parametrize("policy", [{"on_error": "redeliver"}, {"on_retry_failure": "suspend"}])
+@pytest.mark.slow_except(2)
 def test_messages_released_behind_failed_ones_run_without_a_history(backend, events, order, policy):
     backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS[:6]])
     worker, ran = Worker(backend.url, history=None), []

@@ -23,6 +23,7 @@ def send(backend, rows):
     ("settings", "delays", "gap"),
     [({"rate_limit": "40/s"}, None, 0.1), ({}, [0.05, 0.1, 0, 0.01], 0.1), ({"rate_limit": "400/s"}, [None, None, 0.1, None], 0.1)],
 )
+@pytest.mark.slow_except(1)
 def test_batch_waits_for_its_longest_delay_and_for_the_rate_limit(backend, history, settings, delays, gap):
     worker, calls, times = Worker(backend.url, history=history), [], []
 

@@ -176,6 +176,7 @@ def handler_in_lost_transaction(service, fail):
 
 @pytest.mark.parametrize("create_handler", [plain_handler, async_handler, handler_in_lost_transaction])
 @pytest.mark.parametrize("fail", FORMS)
+@pytest.mark.slow_except(5)
 def test_message_is_parked_with_the_text_and_without_its_sends(service, create_handler, fail):
     with service.start(create_handler(service, fail)):
         assert service.wait_for_parked() == {"tea": "handler"}
@@ -201,6 +202,7 @@ def test_message_is_parked_with_the_text_and_without_its_sends(service, create_h
     ],
     ids=lambda settings: ",".join(settings),
 )
+@pytest.mark.slow_except(3)
 def test_no_setting_runs_it_again_or_holds_up_the_next_message(service, settings):
     with service.start(plain_handler(service), **settings):
         service.wait_for_parked()
@@ -376,6 +378,7 @@ def passes_it_for_all(deliveries):
 
 @pytest.mark.parametrize("shares_transaction", [False, True])
 @pytest.mark.parametrize("act", [raises, fails_one_and_raises, passes_and_raises_the_same, passes_it_for_all, times_out])
+@pytest.mark.slow_except(2)
 def test_whole_batch_is_parked(service, act, shares_transaction):
     middleware = [Translating(InDoubtError(WHY))] if act is times_out else []
     handler = batch_handler(service, act, shares_transaction=shares_transaction)

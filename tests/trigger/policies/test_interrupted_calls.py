@@ -43,6 +43,7 @@ def run_failing_once(jms, error, **settings):
         BREAKER | {"retry": Retry(5, on=TransientError)},
     ],
 )
+@pytest.mark.slow_except(5)
 def test_interrupted_call_is_parked(jms, error, settings):
     worker, calls = run_failing_once(jms, error, **settings)
     assert (calls, len(jms.in_doubt), jms.dead_letters) == (["17"], 1, [])
@@ -66,6 +67,7 @@ def test_interrupted_call_is_dead_lettered_without_a_durable_history(jms, histor
         (TimeoutError(), {"retry": 5, "options": TriggerOptions(abandoned="retry")}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_call_is_retried_if_that_is_safe_or_wanted(jms, error, settings):
     _, calls = run_failing_once(jms, error, **settings)
     assert (calls, jms.in_doubt, jms.dead_letters) == (["17", "17"], [], [])
@@ -87,6 +89,7 @@ def test_timeout_that_no_retry_could_repeat_is_an_ordinary_failure(jms, settings
         ({"retry": 5, "in_doubt": "run"}, 2),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_cancelled_async_handler_is_parked_unless_it_may_run_again(jms, settings, runs):
     calls = []
     worker = Worker(history="sqlite:history.db")
@@ -136,6 +139,7 @@ def test_interrupted_message_of_a_batch_is_parked_while_another_is_retried(jms):
         ({"suspend_after": 10}, "not JSON", 10),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_breaker_suspends_after_ten_failed_handler_calls(jms, settings, body, failures):
     worker = Worker(history="sqlite:history.db")
 

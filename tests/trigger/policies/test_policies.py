@@ -56,6 +56,7 @@ IN_DOUBT = {
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("policy", IN_DOUBT)
+@pytest.mark.slow_except(1)
 def test_abandoned_message_follows_in_doubt_policy(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], policy: Any
 ) -> None:

@@ -107,6 +107,7 @@ def test_redelivery_delay_doubles_from_the_second_failure_on(
 @pytest.mark.parametrize(
     ("settings", "others_wait"), [({}, True), ({"concurrency": 2, "prefetch": 1}, True), ({"concurrency": 2}, False)]
 )
+@pytest.mark.slow_except(1)
 def test_backoff_blocks_later_messages_only_on_ordered_trigger(
     url: str,
     send_texts: Callable[..., None],
@@ -216,6 +217,7 @@ def test_trigger_does_not_dead_letter_to_its_own_queue(with_manual_clock: WithMa
         assert (statistics.messages_received, statistics.messages_acknowledged, statistics.messages_current) == (1, 0, 1)
 
 
+@pytest.mark.slow_except(1)
 def test_repeated_failure_of_message_is_logged_once(
     url: str,
     send_texts: Callable[..., None],

@@ -23,6 +23,7 @@ def deliver_two_bodies(backend):
 
 @pytest.mark.parametrize("body_check", [None, True, lambda message: message.text], ids=["default", "all", "function"])
 @pytest.mark.parametrize("failures", [0, 1])
+@pytest.mark.slow_except(2)
 def test_other_body_succeeds_once_however_often_it_is_requeued(backend, body_check, failures):
     worker, runs = Worker(backend.url, history="memory:"), []
 

@@ -75,6 +75,7 @@ def test_suspension_keeps_a_failed_batch_buffered_in_order(prices):
 
 
 @pytest.mark.parametrize(("policy", "stored"), [("DELIVER_ALL", PRICES), ("DELIVER_CURRENT", [])])
+@pytest.mark.slow_except(2)
 def test_stop_of_a_suspended_trigger_stores_or_counts_its_buffer(prices, policy, stored):
     trigger = prices.start(fail, policy, retry=Retry(1, first=0.001), on_retry_failure="suspend")
     wait_for_suspension(trigger)
@@ -112,6 +113,7 @@ def test_disabling_a_suspended_trigger_stores_its_buffer_without_running_it(pric
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.slow_except(2)
 def test_disable_stores_the_buffer_while_all_handlers_hang(prices, monkeypatch, concurrency):
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.STORE_TIMEOUT", 0)
     proceed, seen = threading.Event(), []
@@ -129,6 +131,7 @@ def test_disable_stores_the_buffer_while_all_handlers_hang(prices, monkeypatch, 
 
 
 @pytest.mark.parametrize("handler", [fail, cancel])
+@pytest.mark.slow_except(2)
 def test_message_that_would_be_redelivered_is_stored(prices, handler):
     prices.start(handler, on_error="redeliver")
     wait_until(lambda: prices.stored() == PRICES)

@@ -66,6 +66,7 @@ def test_running_message_completes_after_reconnect_and_redelivery_is_duplicate(
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.timeout(60)
+@pytest.mark.slow_except(1)
 def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backend: ScriptedBackend) -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")

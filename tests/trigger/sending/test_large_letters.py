@@ -102,6 +102,7 @@ def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, mo
 
 
 @pytest.mark.parametrize("case", ["non-persistent", "expiring", "non-durable source", "taken", "full queue"])
+@pytest.mark.slow_except(2)
 def test_held_letter_that_the_broker_may_have_lost_is_not_given_up(start, backend, tick_until, clock, monkeypatch, case):
     if case == "non-durable source":
         monkeypatch.setattr(disposal, "TemporaryQueue", disposal.Queue)

@@ -55,6 +55,7 @@ def test_handlers_share_one_sender_and_count_as_busy_until_their_sends_are_confi
         SendError,
     ],
 )
+@pytest.mark.slow_except(2)
 def test_unsent_messages_are_resent_without_rerunning_handler(shop, events, error):
     shop.fault = raising(error("not now"))
     shop.order("first bad last")
@@ -151,6 +152,7 @@ def test_permanently_refused_send_fails_only_its_own_call(shop, error):
         ("plain", raising(SendError("rejected without a reason"))),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_unconfirmed_send_is_parked_and_can_be_resent(shop, monkeypatch, kind, fault):
     monkeypatch.setattr(send_queue, "REFUSAL_TIMEOUT", 0.01)
     shop.fault = fault

@@ -81,6 +81,7 @@ def give_up_soon(monkeypatch):
     ],
     ids=str,
 )
+@pytest.mark.slow_except(2)
 def test_known_id_drops_only_its_own_messages(calls, arrived):
     assert send_calls(calls) == arrived
 

@@ -60,6 +60,7 @@ def split_in_session(job: str, session: Session):
         (split_in_session, {"transacted": True}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_message_whose_parts_share_a_uuid_is_parked_without_its_sends(jms, events, handler, settings):
     run(jms, handler, "bad", "good", **settings)
     assert [parked.message.text for parked in jms.in_doubt] == ["bad"]
@@ -119,6 +120,7 @@ def test_message_that_is_put_back_under_its_key_is_parked(jms, events, settings,
         ({"in_doubt": "run", "options": TriggerOptions(body_check=True)}, {"body": "18"}),
     ],
 )
+@pytest.mark.slow_except(2)
 def test_copy_that_will_run_may_be_put_back(jms, settings, send):
     run(jms, putting_back(calls := [], **send), "17", **settings)
     assert (len(calls), jms.in_doubt) == (2, [])

@@ -38,6 +38,7 @@ def fail_second_of_four(shop, error):
 
 @pytest.mark.parametrize("error", [UNKNOWN, rollback(), errors.SendError("rejected")])
 @pytest.mark.parametrize(("kind", "settings"), [("plain", {"concurrency": 4}), ("batch", {"batch": 4})])
+@pytest.mark.slow_except(2)
 def test_failing_send_parks_no_neighbour(shop, monkeypatch, error, kind, settings):
     monkeypatch.setattr(send_queue, "REFUSAL_TIMEOUT", 0.0)
     shared = fail_second_of_four(shop, error)

@@ -102,6 +102,7 @@ def refuse(request):
     ],
     ids=["explained", "unexplained", "longest", "too long", "control characters", "error", "invalid result"],
 )
+@pytest.mark.slow_except(2)
 def test_parked_copy_has_the_resolvers_text(sqlite, resolver, reason, text):
     with after_crash(sqlite, resolver):
         parked = wait_for_parked(sqlite, reason)

@@ -74,6 +74,7 @@ def test_expired_key_with_remaining_steps_is_parked(payments):
 
 @pytest.mark.parametrize("key", ["17", "7" * 190, "7" * 300], ids=len)
 @pytest.mark.parametrize(("done", "letter", "calls"), [(True, "paid 100", ["100"]), (False, "paid 110", ["100", "110"])])
+@pytest.mark.slow_except(2)
 def test_correction_needs_a_decision_about_the_first_bodys_step(payments, key, done, letter, calls):
     payments.send(key, "100")
     with payments.worker(payments.handler("plain", ValueError())):

@@ -34,6 +34,7 @@ styles = pytest.mark.parametrize("style", ["plain", "async"])
 @pytest.mark.parametrize(
     "settings", [{}, {"on_error": "redeliver", "retry": 0}, {"transacted": True}, {"timeout": TIMEOUT}], ids=str
 )
+@pytest.mark.slow_except(2)
 def test_rerun_gets_the_recorded_result(payments, events, style, settings):
     payments.send()
     with payments.worker(payments.handler(style, TransientError()), **settings):
@@ -47,6 +48,7 @@ def test_rerun_gets_the_recorded_result(payments, events, style, settings):
 
 
 @pytest.mark.parametrize("result", [None, 0, "", False, [], "é\0", {1: (2, 3)}, "x" * 4094])
+@pytest.mark.slow_except(2)
 def test_every_run_gets_the_result_as_read_back_from_json(payments, result):
     results = []
 
@@ -96,6 +98,7 @@ def no_effect_after_doubt():
 @styles
 @pytest.mark.parametrize("in_doubt", ["park", "run", "acknowledge", "dead_letter", "redeliver"])
 @pytest.mark.parametrize("outcome", [TimeoutError("no answer"), TransientError("busy"), no_effect_after_doubt])
+@pytest.mark.slow_except(6)
 def test_any_other_error_parks_the_message(payments, events, style, in_doubt, outcome):
     payments.script = [outcome]
     payments.send()
@@ -154,6 +157,7 @@ def test_deciding_the_message_as_new_never_clears_its_step(payments):
 
 
 @pytest.mark.parametrize("result", ["x" * 4095, "é" * 2048, b"bytes", float("nan"), "\ud800"], ids=lambda result: ascii(result)[:9])
+@pytest.mark.slow_except(2)
 def test_result_that_cannot_be_stored_needs_a_decision_that_it_happened(payments, result):
     payments.script = [result]
     payments.send()
@@ -170,6 +174,7 @@ def test_result_that_cannot_be_stored_needs_a_decision_that_it_happened(payments
 
 @pytest.mark.parametrize("resolver", [None, lambda request: Status.DUPLICATE, lambda request: Status.IN_DOUBT])
 @pytest.mark.parametrize("in_doubt", ["park", "run", "acknowledge", "dead_letter"])
+@pytest.mark.slow_except(3)
 def test_kill_inside_a_step_parks_the_message(payments, in_doubt, resolver):
     payments.history.claim("pay", "17", source="uuid", lease=0.0)
     payments.history.exchange([Ledger(steps={"pay": StoredStep("started", 1.0, run="killed")}).replacement("pay", "17")])
