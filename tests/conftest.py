@@ -12,6 +12,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -20,7 +21,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from jmsclient.events import Event, logger_of, subscribe
+from jmsclient.history.sweeper import Sweeper
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
+from jmsclient.testing import ManualClock
 from jmsclient_embedded import registry
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
 from tests.support.brokers.launching import die_with_parent
@@ -79,6 +82,14 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Give all tests that lack Lua one location, so that the summary has one line for them."""
     if isinstance(report.longrepr, tuple) and report.longrepr[2].endswith(needs_lua.kwargs["reason"]):
         report.longrepr = (str(Path(__file__).parent), None, report.longrepr[2])
+
+
+def pytest_runtest_logfinish() -> None:
+    """Stop the sweepers of the histories that a test has left open on a manual clock, which they poll every millisecond."""
+    for thread in threading.enumerate():
+        match getattr(thread, "_args", None):
+            case [Sweeper() as sweeper, ManualClock(), *_]:
+                sweeper.close()
 
 
 @pytest.fixture(autouse=True, scope="module")
