@@ -181,6 +181,7 @@ def test_followers_whose_line_is_lost_are_not_stranded(line):
 
 @pytest.mark.parametrize("takes_effect", [False, True], ids=["lost request", "lost reply"])
 @pytest.mark.parametrize("cut", range(0, 60, 6))
+@pytest.mark.slow_except(5)
 def test_order_holds_if_a_call_to_the_history_fails(shipping, monkeypatch, cut, takes_effect):
     def exchange(commands):
         if all(isinstance(command, Read) for command in commands) or next(numbers) not in range(cut, cut + 6, 2):
