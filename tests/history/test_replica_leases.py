@@ -12,7 +12,7 @@ pytestmark = pytest.mark.rule("TR-71")
 
 STORED = (
     b'{"owner":"host:7","holder":"a","state":"offered","term":2,"is_sole_consumer":true,"other_consumers":0,"has_groups":false,'
-    b'"has_successor":true,"follows_failures":false,"awaits_messages":false,"finished":9,"running":[5]}'
+    b'"has_successor":true,"follows_failures":false,"is_on_trial":false,"awaits_messages":false,"finished":9,"running":[5]}'
 )
 LEASE = Lease(
     owner="host:7", holder="a", state="offered", term=2, is_sole_consumer=True, has_successor=True, finished=9, running=[5]
@@ -39,8 +39,14 @@ def test_id_of_a_lease_is_pinned():
 
 @pytest.mark.parametrize(
     ("value", "expected"),
-    [(STORED, LEASE), (STORED[:-1] + b',"later":1}', LEASE), (b"\xff", Lease()), (b"7", Lease())],
-    ids=range(4),
+    [
+        (STORED, LEASE),
+        (STORED.replace(b'"is_on_trial":false,', b""), LEASE),
+        (STORED[:-1] + b',"later":1}', LEASE),
+        (b"\xff", Lease()),
+        (b"7", Lease()),
+    ],
+    ids=range(5),
 )
 def test_lease_of_any_release_is_read(history, value, expected):
     history.exchange([Replace(trigger="jmsclient.leases", id="id", source="lease", token="v1", value=value)])

@@ -6,7 +6,6 @@ Rules: TR-87.
 from __future__ import annotations
 
 import inspect
-import json
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, time
@@ -21,7 +20,7 @@ from weakref import WeakKeyDictionary
 from jmsclient.errors import describe_error
 from jmsclient.history.steps import as_stored
 from jmsclient.message.annotations import nested_types
-from jmsclient.message.json_text import has_fields, to_json, values_in
+from jmsclient.message.json_text import has_fields, parse_json, to_json, values_in
 from jmsclient.message.typed_bodies import body_error, model_converter
 from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan
 
@@ -45,7 +44,7 @@ class ResultType:
             if self._convert is None:
                 raise
         try:
-            stored = as_stored(json.loads(to_json(value)))
+            stored = as_stored(parse_json(to_json(value)))
             keeps_its_types = _count_typed(self.read(stored)) >= _count_typed(value)
         except Exception as error:  # a model runs the application's code
             raise _about_result(error) from error
