@@ -29,7 +29,7 @@ class CrashRecord(NamedTuple):
             match json.loads(record.value or b""):
                 case [int(version), str(token), int(sent_before) | float(sent_before)] if version == VERSION:
                     return cls(token, sent_before)
-        except ValueError:
+        except (ValueError, RecursionError):
             pass
         return cls(record.token, math.inf)
 
