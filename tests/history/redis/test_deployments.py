@@ -354,6 +354,16 @@ def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisServer], events
     assert [(event.fields["reason"], event.level) for event in loss_events] == [("missing", logging.INFO)] * 3
 
 
+def test_resume_command_finds_the_holds_of_a_cluster(cluster: list[RedisServer], capsys: pytest.CaptureFixture[str]) -> None:
+    with open_history(cluster_url(cluster), namespace="held") as history:
+        assert history.holds is not None
+        for trigger in TRIGGERS:
+            assert history.holds.update(trigger, b"1", 60.0, resume=False).is_held  # the generation shows an emptied server
+        assert main(["triggers", "resume", "--all", "--history", cluster_url(cluster), "--namespace", "held"]) == 0
+        assert capsys.readouterr().out.count("is resumed in all workers") == len(TRIGGERS)
+        assert history.holds.triggers() == dict.fromkeys(TRIGGERS, False)
+
+
 def test_trust_command_asks_for_the_triggers_of_a_new_cluster(
     cluster: list[RedisServer], capsys: pytest.CaptureFixture[str]
 ) -> None:
