@@ -6,6 +6,9 @@ from enum import StrEnum
 
 from jmsclient.cli.explanation.fates import TRANSACTION, Subject
 from jmsclient.cli.explanation.sentences import Mark, Risk
+from jmsclient.trigger.reruns.scope import RerunScope
+
+_PAUSE_SETTINGS = ("on_retry_failure", "suspend_after")
 
 
 class Advice(StrEnum):
@@ -17,6 +20,7 @@ class Advice(StrEnum):
     STABLE_UUID = "give each message a uuid that derives from the key, and its receiver a history"
     RECEIVER_HISTORY = "give their receiver a history"
     SUBSCRIBE_FIRST = "start the worker once before anything is published"
+    WATCH_PAUSE = "keep this pause, which waits out an outage, and alert if the trigger stays suspended"
     KEEP_DATA = "use a store that loses no write (Redis: confirm=fsync or confirm=replicas(N) in its URL), and never empty it"
 
 
@@ -31,11 +35,21 @@ def advice_for(subject: Subject, situation: str, risk: Risk) -> Advice | None:
             return Advice.SUBSCRIBE_FIRST
         case "hang", Mark.BLOCKS if risk.setting == TRANSACTION:
             return Advice.LIMIT_CALLS
+        case "resolver" | "error" | "many_errors" | "hang", Mark.BLOCKS if risk.setting in _PAUSE_SETTINGS:
+            return None if subject.trigger.monitor is None else Advice.WATCH_PAUSE
         case _, Mark.TWICE if subject.trigger.same_transaction and risk.setting in (TRANSACTION, "grace"):
             return Advice.ONLY_SQL
-        case "kill" | "resolver" | "error" | "hang" | "stop", Mark.TWICE:
+        case "kill" | "resolver" | "error" | "hang" | "step" | "stop", Mark.TWICE:
             return _for_second_run(subject)
     return None
+
+
+def handles_outages(subject: Subject, setting: str) -> bool:
+    """Return whether the trigger relies on this setting to get through an outage without a person."""
+    has_monitor, has_reruns = subject.trigger.monitor is not None, subject.rerun_scope is not RerunScope.NONE
+    if setting in _PAUSE_SETTINGS:
+        return has_monitor
+    return (setting == "in_doubt" and has_reruns) or (setting == "retry" and (has_monitor or has_reruns))
 
 
 def can_record_steps(subject: Subject) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from jmsclient.cli.explanation.advice import advice_for, can_record_steps
+from jmsclient.cli.explanation.advice import advice_for, can_record_steps, handles_outages
 from jmsclient.cli.explanation.fates import Subject
 from jmsclient.cli.explanation.sentences import Mark, Risk
 from jmsclient.cli.explanation.situations import Situation
@@ -86,7 +86,7 @@ def _trials(subject: Subject, situation: Situation, mark: Mark) -> Iterator[tupl
     trials: list[tuple[int, Values, Subject]] = [(0, {}, subject)]
     for changes, values, changed in trials:
         yield changes, values, changed
-        for setting in dict.fromkeys(risk.setting for risk in _risks(changed, situation, mark)):
+        for setting in _settings_to_change(changed, situation, mark):
             for candidate in _candidates(changed, setting, may_rerun=situation.name == "outgoing"):
                 news = {name: value for name, value in candidate.items() if not _is_set(changed, name, value)}
                 if not news or news.keys() & values.keys() or any(values | news == tried for _, tried, _ in trials):
@@ -95,6 +95,13 @@ def _trials(subject: Subject, situation: Situation, mark: Mark) -> Iterator[tupl
                     trials.append((changes + 1, values | news, _with_values(changed, news)))
                 except ConfigurationError:  # the worker would refuse this combination
                     continue
+
+
+def _settings_to_change(subject: Subject, situation: Situation, mark: Mark) -> list[str]:
+    """Return the blamed settings. One that handles outages stays as it is, if advice removes its risk."""
+    risks = _risks(subject, situation, mark)
+    kept = {risk for risk in risks if handles_outages(subject, risk.setting) and advice_for(subject, situation.name, risk)}
+    return list(dict.fromkeys(risk.setting for risk in risks if risk not in kept))
 
 
 def _candidates(subject: Subject, setting: str, *, may_rerun: bool) -> Iterator[Values]:

@@ -111,6 +111,22 @@ class Sentence(Enum):
     BATCH_SPLITS = "A failed batch is rolled back, and each of its messages first runs again alone.", Consequence.RUNS_AGAIN
     DOUBT_REPORTED = "After InDoubtError, {message} {fate}."
     FAILURES_PAUSE = "After {count} in a row, the trigger pauses until {resumption}.", Consequence.PAUSES
+    TRIAL = (
+        "If their outcomes were unknown, it then runs one message at a time until a call has a known outcome.",
+        Consequence.WAITS,
+    )
+
+    STEP_PARKED = (
+        "Inside delivery.once, an unknown outcome parks the message, which needs a person unless the step has a lookup.",
+        Consequence.PARKED,
+    )
+    STEP_KILLED = "So does a kill.", Consequence.PARKED
+    STEP_RERUN = (
+        "With a lookup, the worker runs the handler again by itself, and repeats the code outside the steps.",
+        Consequence.RUNS_AGAIN,
+    )
+    STEP_TIMED_OUT = "The same holds after a timeout inside a step.", Consequence.RUNS_AGAIN
+    STEP_GROUPED = "A message with a JMSXGroupID always needs a person, unless you set order_by.", Consequence.PARKED
 
     HANG_UNLIMITED = "The call has no time limit, so its message waits for ever.", Consequence.WAITS
     HANG_ABANDONED = "After {duration}, {message} {fate}, but the call keeps running."
@@ -170,6 +186,8 @@ class Sentence(Enum):
     ORDER_SERIAL = "A single process keeps the order.", Consequence.IN_ORDER
     ORDER_KEYED = "A single process keeps the order for each {order_key}.", Consequence.IN_ORDER
     ORDER_SET_ASIDE = "Later messages overtake a parked or dead-lettered one.", Consequence.OVERTAKEN
+    ORDER_HELD = "If a message is parked for a step, the later ones of that order wait behind it.", Consequence.IN_ORDER
+    ORDER_OTHERS_SET_ASIDE = "They overtake any other parked or dead-lettered one.", Consequence.OVERTAKEN
     ORDER_ELECTED = (
         "Replicas elect one active consumer. If they cannot (depends on the broker), it holds only within one worker.",
         Consequence.IN_ORDER,

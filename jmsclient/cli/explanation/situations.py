@@ -17,6 +17,7 @@ from jmsclient.trigger.election.eligibility import needs_one_replica, settings_o
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.policies.resolver import doubts_duplicates
 from jmsclient.trigger.policies.retries import is_interrupted_call, is_tried_again
+from jmsclient.trigger.reruns.scope import RerunScope
 from jmsclient.trigger.state.hold import hold_store_of
 
 DEFAULT_MAX_DELIVERIES = next(field.default for field in fields(Declaration) if field.name == "max_deliveries")
@@ -103,6 +104,21 @@ def _many_fail(subject: Subject) -> Iterator[Statement]:
     if (limit := subject.trigger.suspend_after) is not None:
         causes = (_PAUSE,) if subject.trigger.is_limit_implied else ()
         yield say(Sentence.FAILURES_PAUSE, *causes, Risk(Mark.BLOCKS, "suspend_after"), count=limit)
+        if subject.trigger.monitor is not None and subject.trigger.concurrency > 1:
+            yield say(Sentence.TRIAL)
+
+
+def _step_is_unfinished(subject: Subject) -> Iterator[Statement]:
+    if subject.rerun_scope is RerunScope.NONE:
+        return
+    yield say(Sentence.STEP_PARKED)
+    if not (subject.is_taken or subject.is_live_feed):  # a kill loses those
+        yield say(Sentence.STEP_KILLED)
+    yield say(Sentence.STEP_RERUN, Risk(Mark.TWICE, "in_doubt"))
+    if subject.trigger.timeout is not None:
+        yield say(Sentence.STEP_TIMED_OUT)
+    if subject.rerun_scope is RerunScope.UNGROUPED:
+        yield say(Sentence.STEP_GROUPED)
 
 
 def _handler_hangs(subject: Subject) -> Iterator[Statement]:
@@ -237,7 +253,11 @@ def _order(subject: Subject) -> Iterator[Statement]:
         yield say(Sentence.ORDER_NONE)
         return
     yield say(Sentence.ORDER_SERIAL if trigger.serial else Sentence.ORDER_KEYED)
-    yield say(Sentence.ORDER_SET_ASIDE)
+    if subject.rerun_scope is RerunScope.IN_LINE:
+        yield say(Sentence.ORDER_HELD)
+        yield say(Sentence.ORDER_OTHERS_SET_ASIDE)
+    else:
+        yield say(Sentence.ORDER_SET_ASIDE)
     if needs_one_replica(trigger) and settings_obstacle(trigger) is None:
         yield say(Sentence.ORDER_ELECTED)
         return
@@ -298,6 +318,7 @@ SITUATIONS = (
     Situation("error", "Handler raises", _handler_raises),
     Situation("many_errors", "Many messages fail", _many_fail),
     Situation("hang", "Handler hangs", _handler_hangs),
+    Situation("step", "Step is unfinished", _step_is_unfinished),
     Situation("invalid_body", "Body is invalid", _invalid_body),
     Situation("delivery_limit", "Message keeps returning", _delivery_limit),
     Situation("history_down", "History is down", _history_down),

@@ -54,6 +54,7 @@ REFUSED: tuple[Configuration, ...] = (
 
 _DURABLE_QUEUE = {"history": "durable", "source": "queue"}
 _TAKEN = {**_DURABLE_QUEUE, "sends": "plain", "non_persistent": "read_ahead", "read_ahead": "DELIVER_ALL"}
+_RERUNS = {**_DURABLE_QUEUE, "in_doubt": "run", "resolver": None, "non_persistent": "check", "timeout": 100}
 BEYOND_PAIRS: tuple[Configuration, ...] = (
     {**_DURABLE_QUEUE, "in_doubt": None, "resolver": None, "abandoned": "ask", "sends": "outbox", "in_progress": "redeliver"},
     {**_DURABLE_QUEUE, "resolver": "NEW", "abandoned": "ask", "on_retry_failure": "monitor", "sends": "transacted"},
@@ -63,6 +64,8 @@ BEYOND_PAIRS: tuple[Configuration, ...] = (
     {"history": "transaction", "source": "queue", "form": "batch", "timeout": 100, "in_progress": "redeliver"},
     {"history": None, "source": "queue", "on_error": "redeliver", "resolver": None, "in_doubt": None, "read_ahead": None},
     {"is_async": True, "timeout": 100, "retry": "default", "on_retry_failure": "throw"},
+    {**_RERUNS, "form": "keyed", "is_async": False, "on_retry_failure": "monitor", "retry": "default"},
+    {**_RERUNS, "form": "concurrent", "is_async": True},
 )
 """Combinations of more than two settings that have a rule or a sentence of their own."""
 

@@ -21,7 +21,7 @@ from jmsclient.cli.explanation.sentences import Consequence, Mark, Sentence, Sta
 from jmsclient.testing.fixture.crash_steps import Crash
 from jmsclient.trigger.pipeline import history_outage
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
-from tests.scenarios.explain.rig import BUFFER, HOLD, HOLD_ON_THREAD, LEASE, NAME, OK, OwnError, Rig, Seen
+from tests.scenarios.explain.rig import BUFFER, HOLD, HOLD_ON_THREAD, LEASE, NAME, OK, InStep, OwnError, Rig, Seen
 from tests.support.waiting import TIMEOUT, wait_until
 
 Provocation = Callable[[Rig, Statement], Seen]
@@ -369,6 +369,70 @@ def hang_in_batch(rig: Rig, _: Statement) -> Seen:
     return rig.seen("b")
 
 
+# -- steps --------------------------------------------------------------------------------------------------------------
+
+
+def fail_in_step(rig: Rig, _: Statement, *, has_lookup: bool = False, **properties: Any) -> Seen:
+    rig.start()
+    rig.send("a", InStep(InDoubtError, has_lookup), **properties)
+    return after_reruns(rig)
+
+
+def after_reruns(rig: Rig) -> Seen:
+    rig.until(lambda: rig.events("a", "parked") and not rig.trigger.active_messages)
+    rig.trigger.resume()
+    rig.until(lambda: not rig.is_paused)
+    rig.jms.settled()
+    return rig.seen("a")
+
+
+def kill_in_step(rig: Rig, _: Statement) -> Seen:
+    rig.start()
+    rig.kill_at("before a step is called")
+    rig.send("a", InStep(KeyError))
+    rig.await_kill()
+    rig.restart(scripts=dict(rig.scripts))  # under abandoned="retry", the handler runs up to its step
+    return after_reruns(rig)
+
+
+def hang_in_step(rig: Rig, _: Statement) -> Seen:
+    rig.start()
+    rig.send("a", InStep(HOLD, has_lookup=True))
+    wait_until(rig.is_holding.is_set, message=rig.log)
+    rig.clock.advance(rig.configuration["timeout"])
+    wait_until(lambda: rig.events("a", "parked"), message=rig.log)
+    rig.release()
+    return after_reruns(rig)
+
+
+def follow_parked_step(rig: Rig, _: Statement) -> Seen:
+    rig.start(on_retry_failure="throw", suspend_after=None)
+    rig.send("a", InStep(InDoubtError))
+    rig.settle()
+    rig.send("b", customer="a")
+    [parked] = rig.jms.in_doubt
+    rig.jms.decide(parked, done=True)
+    rig.jms.settled()
+    return Seen(Consequence.IN_ORDER if rig.succeeded == ["a", "b"] else Consequence.OVERTAKEN)
+
+
+def resume_on_trial(rig: Rig, _: Statement) -> Seen:
+    rig.start(**without_locks(rig))
+    for label in BACKLOG[: rig.trigger.declaration.suspend_after]:
+        rig.send(label, InDoubtError)
+        rig.settle()
+    rig.until(lambda: rig.is_paused)
+    rig.send("a", HOLD)
+    rig.send("b", HOLD)
+    rig.is_healthy = True
+    rig.until(lambda: rig.calls["a"] or rig.calls["b"])
+    threading.Event().wait(0.1)  # a second call gets the chance to start
+    has_waited = not (rig.calls["a"] and rig.calls["b"])
+    rig.release()
+    rig.until(lambda: {"a", "b"} <= set(rig.succeeded))
+    return Seen(Consequence.WAITS if has_waited else Consequence.RUNS)
+
+
 # -- the history --------------------------------------------------------------------------------------------------------
 
 
@@ -483,7 +547,8 @@ def fill_buffer(rig: Rig, first: Any, *script: Any) -> None:
 
 
 def stop_with_slow_backlog(rig: Rig, statement: Statement) -> Seen:
-    rig.start(**one_handler(rig))
+    waits_for_history = rig.configuration["history_unavailable"] == "suspend"  # otherwise SQLite's lock counts as an outage
+    rig.start(**one_handler(rig), **({} if waits_for_history else without_locks(rig)))
     fill_buffer(rig, HOLD, partial(rig.clock.advance, 20))
     rig.request_stop()
     if statement.sentence is Sentence.STOP_DELIVERS_ALL:
@@ -587,8 +652,8 @@ def retry_first_of_three(rig: Rig, statement: Statement) -> Seen:
     return Seen(Consequence.IN_ORDER if rig.succeeded == ["a", "b", "c"] else Consequence.OVERTAKEN)
 
 
-def set_first_aside(rig: Rig, _: Statement) -> Seen:
-    rig.start(in_doubt=None)
+def set_first_aside(rig: Rig, _: Statement, in_doubt: str | None = None) -> Seen:
+    rig.start(in_doubt=in_doubt)
     hold_first(rig, (HOLD, InDoubtError))
     rig.send("b", customer="a")
     rig.release()
@@ -671,6 +736,12 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.BATCH_SPLITS: (fail_batch,),
     Sentence.DOUBT_REPORTED: (report_doubt,),
     Sentence.FAILURES_PAUSE: (fail_many,),
+    Sentence.TRIAL: (resume_on_trial,),
+    Sentence.STEP_PARKED: (fail_in_step,),
+    Sentence.STEP_KILLED: (kill_in_step,),
+    Sentence.STEP_RERUN: (partial(fail_in_step, has_lookup=True),),
+    Sentence.STEP_TIMED_OUT: (hang_in_step,),
+    Sentence.STEP_GROUPED: (partial(fail_in_step, has_lookup=True, JMSXGroupID="one"),),
     Sentence.HANG_UNLIMITED: (hang_for_ever,),
     Sentence.HANG_ABANDONED: (hang_on_thread,),
     Sentence.HANG_CANCELLED: (hang_until_cancelled,),
@@ -707,6 +778,8 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.ORDER_SERIAL: (retry_first_of_three,),
     Sentence.ORDER_KEYED: (retry_first_of_three,),
     Sentence.ORDER_SET_ASIDE: (set_first_aside,),
+    Sentence.ORDER_HELD: (follow_parked_step,),
+    Sentence.ORDER_OTHERS_SET_ASIDE: (partial(set_first_aside, in_doubt="run"),),
     Sentence.ORDER_ELECTED: (second_process_stands_by,),
     Sentence.ORDER_NO_REPLICAS: (second_process,),
     Sentence.TOPIC_MISSED: (publish_while_down,),

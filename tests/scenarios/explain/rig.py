@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from jmsclient import Delivery, Message, Queue, Retry, Status, Topic, TriggerOptions, Worker
+from jmsclient import Delivery, Done, Message, Queue, Retry, Status, Topic, TriggerOptions, Worker, resolved_by
 from jmsclient.cli.explanation.sentences import Consequence, Mark
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event, subscribe
@@ -60,6 +60,14 @@ _numbers = count()
 
 class OwnError(Exception):
     pass
+
+
+@dataclass(frozen=True)
+class InStep:
+    """An item of a script that raises an error, or holds, inside `Delivery.once`. Its lookup always finds the effect."""
+
+    action: type[BaseException] | str
+    has_lookup: bool = False
 
 
 @dataclass(frozen=True)
@@ -162,7 +170,7 @@ class Rig:
     def source(self) -> Queue | Topic:
         return Queue(NAME) if self.configuration["source"] == "queue" else Topic(NAME)
 
-    def _handler(self, work: Callable[[list[Delivery]], Iterator[str]]) -> Callable[..., Any]:
+    def _handler(self, work: Callable[[list[Delivery]], Iterator[str | InStep]]) -> Callable[..., Any]:
         """Return a handler of the configuration's kind, which waits whenever `work` yields."""
         is_batch = self.configuration["form"] == "batch"
 
@@ -170,12 +178,39 @@ class Rig:
             self.is_holding.set()
             self._released.wait(4 * TIMEOUT)
 
-        def plain(_body, deliveries, *_transaction):
-            for _ in work(deliveries if is_batch else [deliveries]):
+        def call(action):
+            if action == HOLD:
                 hold()
+            raise KeyError if action == HOLD else action
+
+        async def call_async(action):
+            while action == HOLD and not self._released.is_set():
+                self.is_holding.set()
+                await asyncio.sleep(0.002)
+            call(action)
+
+        def find():
+            return Done(None)
+
+        async def find_async():
+            return find()
+
+        def function_of(step, function, lookup):
+            bound = partial(function, step.action)
+            return resolved_by(lookup, after=LEASE)(bound) if step.has_lookup else bound
+
+        def plain(_body, deliveries, *_transaction):
+            for step in work(deliveries if is_batch else [deliveries]):
+                if isinstance(step, InStep):
+                    (deliveries[0] if is_batch else deliveries).once("call", function_of(step, call, find))
+                else:
+                    hold()
 
         async def asynchronous(_body, deliveries):
             for step in work(deliveries if is_batch else [deliveries]):
+                if isinstance(step, InStep):
+                    await (deliveries[0] if is_batch else deliveries).once("call", function_of(step, call_async, find_async))
+                    continue
                 if step == HOLD_ON_THREAD:
                     await asyncio.to_thread(hold)
                 while not self._released.is_set():
@@ -191,7 +226,7 @@ class Rig:
         )
         return handler
 
-    def _handle(self, deliveries: list[Delivery]) -> Iterator[str]:
+    def _handle(self, deliveries: list[Delivery]) -> Iterator[str | InStep]:
         labels = [_label(delivery.message) for delivery in deliveries]
         for label in labels:
             self.calls[label].append(self.clock.monotonic())
@@ -199,7 +234,7 @@ class Rig:
         script = self.scripts.get(labels[0], [OK])
         steps = script[min(len(self.calls[labels[0]]), len(script)) - 1]
         for step in steps if isinstance(steps, tuple) else [steps]:
-            if step in (HOLD, HOLD_ON_THREAD):
+            if step in (HOLD, HOLD_ON_THREAD) or isinstance(step, InStep):
                 yield step
             elif isinstance(step, type):
                 raise step("the test's error")
@@ -293,9 +328,9 @@ class Rig:
         self.jms._backend.steps = None
         self._steps = CrashSteps()
 
-    def restart(self, *, after: float = LEASE + 1) -> None:
-        """Start another worker, whose calls succeed, and wait for its work. Earlier successes and events no longer count."""
-        self.scripts.clear()
+    def restart(self, *, after: float = LEASE + 1, scripts: dict[str, list[Any]] | None = None) -> None:
+        """Start another worker, whose calls succeed unless scripted, and wait for its work. Earlier results no longer count."""
+        self.scripts = scripts or {}
         self.succeeded.clear()
         self.all_events.clear()
         self.clock.advance(after)
