@@ -43,7 +43,7 @@ class ParkedSelection:
         self.count += 1
         self.groups[message.trigger, message.reason] += 1
         if len(self.first) < PREVIEW_ROWS:
-            self.first.append(replace(message, envelope=b""))
+            self.first.append(replace(message, envelope=b"", has_envelope=False))
         self._file.write(json.dumps([message.trigger, message.id, message.source, message.attempt]).encode() + b"\n")
 
     def pages(self) -> Iterator[list[SelectedMessage]]:

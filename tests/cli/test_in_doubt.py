@@ -52,7 +52,7 @@ def test_list_prints_one_table_row_per_message(parked: CommandLine) -> None:
     result = parked("in-doubt", "list", *HISTORY)
     assert result.returncode == 0, result.stderr
     head, *rows = result.stdout.splitlines()
-    assert head.split() == ["trigger", "id", "reason", "count", "age", "copies"]
+    assert head.split() == ["trigger", "id", "reason", "count", "age", "copies", "next"]
     assert [row.split()[:4] for row in rows] == [
         ["orders", "order-17", "abandoned", "2"],
         ["orders", "order-[18]", "abandoned", "2"],
@@ -153,7 +153,7 @@ def test_decide_records_the_user_and_the_time(parked: CommandLine) -> None:
     assert by_id["order-[18]"]["decision"] == "duplicate"
     assert "@" in by_id["order-[18]"]["decided_by"]
     head, *rows = parked("in-doubt", "list", "--decided", *HISTORY).stdout.splitlines()
-    assert head.split() == ["trigger", "id", "reason", "count", "age", "copies", "decision", "by", "decided"]
+    assert head.split() == ["trigger", "id", "reason", "count", "age", "copies", "decision", "by", "decided", "next"]
     assert len(rows) == 2
     shown = parked("in-doubt", "show", "order-17", "--trigger", "billing", "--format", "json", *HISTORY)
     assert json.loads(shown.stdout)["decided_by"] == "ada"

@@ -143,7 +143,7 @@ def test_message_stays_parked_if_the_send_fails(store):
 def test_undecided_message_is_listed_without_the_time_of_a_decision(jmsclient, store):
     park(store, "parked")
     heading, row = jmsclient("in-doubt", "list", "--all", *HISTORY).stdout.splitlines()
-    assert row[heading.index("decision") :].strip() == ""
+    assert row[heading.index("decision") :].strip() == "needs a person"
 
 
 def test_named_queue_replaces_the_queue_of_a_single_message(store, capsys):

@@ -1,0 +1,139 @@
+"""Tells an operator what happens next to each parked message: it needs a person, runs again, or waits behind another (TR-88).
+
+The commands and the console have no trigger's declaration, so they take its `RerunScope` from the trigger's record.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from functools import cached_property
+from itertools import islice
+from typing import Any, Literal, NamedTuple
+
+from jmsclient.history import lines, steps
+from jmsclient.history.commands import BEHIND
+from jmsclient.history.contract import HistoryStore
+from jmsclient.history.results import ParkedMessage
+from jmsclient.history.trigger_records import read_facts
+from jmsclient.trigger.reruns.outlook import RERUN, Outlook, outlooks, readable_ledger
+from jmsclient.trigger.reruns.scope import RerunScope
+
+PAGE_SIZE = 500
+_SCOPES = {scope.value: scope for scope in RerunScope}
+
+
+class Prospect(NamedTuple):
+    """What a parked message waits for. `waits_for` is None if it has a decision, unless the worker has made that itself."""
+
+    waits_for: Literal["person", "rerun", "head"] | None
+    due_at: float | None = None
+    """The time of the rerun in seconds since 1970, or None if it is due."""
+    lookup_answer: str | None = None
+    """The last answer about the first unfinished step that has a lookup. It is untrusted, so escape it for display."""
+    front: lines.Front | None = None
+    """A follower's line. It has no `head` if the follower's turn has come."""
+
+    @property
+    def head(self) -> lines.Member | None:
+        return None if self.front is None else self.front.head
+
+    @property
+    def text(self) -> str:
+        """The phrase that follows the message's id."""
+        if self.waits_for == "head":
+            return "is next in line" if self.head is None else f"waits behind {self.head[0]}"
+        if self.waits_for != "rerun":
+            return "needs a person" if self.waits_for == "person" else ""
+        action = "runs again" if self.lookup_answer is None else "asks again"
+        if self.due_at is None:
+            return f"{action} as soon as a worker can"
+        return f"{action} at {datetime.fromtimestamp(self.due_at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields for JSON."""
+        return {
+            "waits_for": self.waits_for,
+            "next": self.text or None,
+            "due_at": None if self.due_at is None else round(self.due_at, 3),
+            "head": None if self.head is None else self.head[0],
+            "lookup_answer": self.lookup_answer,
+        }
+
+
+def is_follower(parked: ParkedMessage) -> bool:
+    return parked.reason == BEHIND
+
+
+class ProspectReader:
+    """Reads the prospects of one history's messages, in a few calls per page and trigger. Raises HistoryUnavailableError.
+
+    It reads the triggers' records once, so use a new reader for each listing.
+    """
+
+    def __init__(self, history: HistoryStore) -> None:
+        self._history = history
+
+    @property
+    def has_reruns(self) -> bool:
+        """Whether the workers of any trigger run its parked messages again."""
+        return any(scope is not RerunScope.NONE for scope in self._scopes.values())
+
+    def of(self, parked: ParkedMessage) -> Prospect:
+        return self._of_trigger(parked.trigger, [parked])[0]
+
+    def of_each(self, messages: Iterable[ParkedMessage]) -> Iterator[tuple[ParkedMessage, Prospect]]:
+        """Yield each message with its prospect, in the same order."""
+        remaining = iter(messages)
+        while page := list(islice(remaining, PAGE_SIZE)):
+            by_trigger = defaultdict(list)
+            for parked in page:
+                by_trigger[parked.trigger].append(parked)
+            found = {trigger: iter(self._of_trigger(trigger, members)) for trigger, members in by_trigger.items()}
+            yield from ((parked, next(found[parked.trigger])) for parked in page)
+
+    @cached_property
+    def _scopes(self) -> dict[str, RerunScope]:
+        records = {} if self._history.notices is None else read_facts(self._history.notices)
+        return {trigger: _SCOPES.get(facts.rerun_scope, RerunScope.NONE) for trigger, facts in records.items()}
+
+    def _of_trigger(self, trigger: str, messages: Sequence[ParkedMessage]) -> list[Prospect]:
+        has_steps = any(parked.reason == "step" for parked in messages)
+        scope = self._scopes.get(trigger, RerunScope.NONE) if has_steps else RerunScope.NONE
+        found = outlooks(self._history, scope, messages)
+        line_ids = {outlook.ticket.line for outlook in found if outlook.waits_for == "head"} - {""}
+        fronts = lines.run_together(self._history, [_read_front(trigger, id_) for id_ in line_ids])
+        fronts_by_id = {front.line.id: front for front in fronts}
+        answers = self._lookup_answers(trigger, messages)
+        return [
+            _prospect(parked, outlook, fronts_by_id.get(outlook.ticket.line), answer)
+            for parked, outlook, answer in zip(messages, found, answers, strict=True)
+        ]
+
+    def _lookup_answers(self, trigger: str, messages: Sequence[ParkedMessage]) -> list[str | None]:
+        keys = [steps.ledger_key(parked.id, parked.source) if parked.reason == "step" else None for parked in messages]
+        wanted = [key for key in keys if key is not None and self._history.supports_records]
+        records = self._history.lookup_many(trigger, [(key, steps.KIND) for key in wanted]) if wanted else []
+        answers = {key: _last_answer(readable_ledger(record)) for key, record in zip(wanted, records, strict=True)}
+        return [answers.get(key or "") for key in keys]
+
+
+def _read_front(trigger: str, id_: str) -> lines.Task[lines.Front]:
+    line = yield from lines.read(trigger, id_)
+    return lines.Front(line, (yield from lines.read_head(trigger, line)))
+
+
+def _last_answer(ledger: steps.Ledger | None) -> str | None:
+    return next((step.lookup_answer for step in (ledger.to_steps() if ledger else ()) if step.lookup_answer), None)
+
+
+def _prospect(parked: ParkedMessage, outlook: Outlook, front: lines.Front | None, answer: str | None) -> Prospect:
+    if parked.decision is not None and parked.decided_by == RERUN:
+        return Prospect("rerun", lookup_answer=answer)
+    if parked.decision is not None and not parked.abandoned:
+        return Prospect("head" if parked.decided_by == lines.NEXT_IN_LINE else None, lookup_answer=answer)
+    if outlook.waits_for == "head":
+        has_to_wait = front is not None and front.line.has_place_for(outlook.ticket) and front.head != (parked.id, parked.source)
+        return Prospect("head", front=front if has_to_wait else None)
+    return Prospect(outlook.waits_for, parked.read_at + outlook.seconds if outlook.seconds > 0 else None, answer)
