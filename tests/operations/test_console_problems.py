@@ -31,7 +31,7 @@ OVERVIEW = {
     "dead_letters_exact": True,
     "dead_letters_by_owner": {"own": 1, "others": 0, "unread": 0, "commonest_reason": None, "since": None},
     "destinations": {"error": None},
-    "history": {"error": None, "in_doubt_since": 1.0},
+    "history": {"error": None, "in_doubt_since": 1.0, "in_doubt_exact": True, "needing_person": 1, "in_doubt_unread": 0},
     "outbox": {"items": [{"refused": 1, "held": 0, "age": 0.0}], "error": None},
     "workers": [WORKER],
     "workers_error": None,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 
@@ -17,7 +17,6 @@ from jmsclient.errors import ConnectionLostError, HistoryUnavailableError
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.outbox import OutboxStore
 from jmsclient.history.registry import open_history, without_secrets
-from jmsclient.history.results import ParkedCount
 from jmsclient.jms.connection import Connection, core_of
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.outbox.relay import Relay
@@ -109,13 +108,6 @@ class Deployment:
     def close(self) -> None:
         self._closed = True
         self.disconnect()
-
-
-def count_parked(histories: Iterable[DocumentHistory]) -> ParkedCount:
-    """Count the undecided messages of all these histories."""
-    counts = [history.count_parked() for history in histories]
-    oldest = max((count.oldest for count in counts), default=0.0)
-    return ParkedCount(sum(count.messages for count in counts), oldest, all(count.exact for count in counts))
 
 
 class WorkerDeployment(Deployment):

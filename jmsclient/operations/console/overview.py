@@ -14,10 +14,11 @@ from dataclasses import asdict
 from jmsclient.destination import with_display_names
 from jmsclient.events import latest_warnings
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
-from jmsclient.operations.console.deployment import Deployment, count_parked
+from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
 from jmsclient.operations.console.outbox import OutboxCounts
 from jmsclient.operations.console.ownership import Ownership
+from jmsclient.operations.console.parked_census import take_census
 from jmsclient.operations.console.polled_query import PolledQuery
 from jmsclient.operations.console.problems import Problem, checked_sources, find_problems, headline_of, unknown_parts
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
@@ -196,9 +197,18 @@ class Overview:
             started = time.monotonic()
             history.lookup_many("probe", [("probe", "probe")])
             items.append({"name": name, "seconds": time.monotonic() - started})
-        count = count_parked(history for history in self._deployment.parking_histories() if history.durable)
-        in_doubt = {"in_doubt": count.messages, "in_doubt_exact": count.exact, "in_doubt_since": time.time() - count.oldest}
-        return {"items": items, **in_doubt, "error": None}
+        census = take_census(history for history in self._deployment.parking_histories() if history.durable)
+        return {
+            "items": items,
+            "in_doubt": census.in_doubt,
+            "in_doubt_exact": census.exact,
+            "in_doubt_since": time.time() - census.oldest,
+            "needing_person": census.needing_person,
+            "rerunning": census.rerunning,
+            "followers": census.followers,
+            "in_doubt_unread": census.unread,
+            "error": None,
+        }
 
 
 def _worker_row(process: ProcessSnapshot) -> Json:

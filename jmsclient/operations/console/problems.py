@@ -99,7 +99,7 @@ def checked_sources(overview: Json, destinations: list[Json]) -> list[str]:
         "connections": has_triggers and not overview["destinations"]["error"],
         "history": has_workers and not overview["history"]["error"],
         "outbox": not overview["outbox"]["error"],
-        "in_doubt": overview["counts"]["in_doubt"] is not None,
+        "in_doubt": overview["counts"]["in_doubt"] is not None and not overview["history"].get("in_doubt_unread"),
         "dead_letter": overview["counts"]["dead_letter"] is not None,
     }
     for destination in destinations:
@@ -116,6 +116,8 @@ def unknown_parts(overview: Json, destinations: list[Json]) -> list[str]:
     if depths:
         names = ", ".join(depths) if len(depths) <= MAX_UNKNOWN_NAMES else pluralize(len(depths), "destination")
         parts.append(f"the full backlog of {names}")
+    if unread := overview["history"].get("in_doubt_unread"):
+        parts.append(f"whether {pluralize(unread, 'newer parked message needs', 'newer parked messages need')} a person")
     return parts
 
 
@@ -130,6 +132,10 @@ def headline_of(overview: Json, problems: list[Problem]) -> tuple[str, str]:
     shares = overview["dead_letters_by_owner"]
     if shares and shares["others"] and not shares["own"] + shares["unread"]:  # no problem mentions them
         summary += f" Other services have {pluralize(shares['others'], 'dead letter')}."
+    if rerunning := overview["history"].get("rerunning"):
+        summary += f" {pluralize(rerunning, 'parked message runs', 'parked messages run')} again without a decision."
+    if followers := overview["history"].get("followers"):
+        summary += f" {pluralize(followers, 'message waits', 'messages wait')} behind a parked one."
     counts = [pluralize(levels[level], noun) for level, noun in _LEVEL_NAMES.items() if levels[level]]
     if unknown := overview["unknown"]:
         return ", ".join(counts) or "No known problems", f"{summary} Unknown: {'; '.join(unknown)}."
@@ -265,11 +271,15 @@ def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
 
 
 def _in_doubt_problems(overview: Json) -> Iterator[Problem]:
-    if count := overview["counts"]["in_doubt"]:
+    history = overview["history"]
+    if overview["counts"]["in_doubt"] and (count := history["needing_person"]):
         title = f"{pluralize(count, 'message is', 'messages are')} In Doubt"
         text = "Processing may be incomplete. A copy is kept until you decide."
-        title = title if overview["history"].get("in_doubt_exact", True) else f"About {title}"
-        since = overview["history"]["in_doubt_since"]
+        if history["in_doubt_unread"]:
+            title = f"At least {title}"
+        elif not history["in_doubt_exact"]:
+            title = f"About {title}"
+        since = history["in_doubt_since"]
         yield Problem("in_doubt", "wrong", title, text, "Decide", ("in-doubt",), since=since, source="in_doubt")
 
 

@@ -67,7 +67,9 @@ function drawPage() {
 
 const share = (name, owner) => (name === "dead_letter" && page.now?.dead_letters_by_owner?.[owner]) || 0;
 const othersCount = (name) => share(name, "others") + share(name, "unread");
-const ownCount = (name) => page.now?.counts[name] && page.now.counts[name] - othersCount(name);
+/** Return the number of messages that ask for attention. */
+const ownCount = (name) =>
+	name === "in_doubt" ? page.now?.history.needing_person : page.now?.counts[name] && page.now.counts[name] - othersCount(name);
 
 function othersBadge(name) {
 	const count = othersCount(name);
@@ -78,9 +80,10 @@ function othersBadge(name) {
 
 function badgeText(name) {
 	const count = ownCount(name);
-	const bound = name === "dead_letter" && count && page.now.dead_letters_exact === false ? "≥" : "";
+	const mayBeMore = name === "in_doubt" ? page.now?.history.in_doubt_unread : name === "dead_letter" && page.now?.dead_letters_exact === false;
+	const bound = count && mayBeMore ? "≥" : "";
 	if (phone.matches) return bound + shortNumber(count);
-	return (name === "in_doubt" && page.now?.history.in_doubt_exact === false ? "~" : bound) + number(count);
+	return (name === "in_doubt" && count && !bound && page.now?.history.in_doubt_exact === false ? "~" : bound) + number(count);
 }
 
 /** Scroll the newly opened row into view and focus it, as soon as it has been rendered. */

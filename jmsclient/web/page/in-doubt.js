@@ -1,29 +1,26 @@
 /* The In Doubt view, in which an operator decides whether parked messages were processed. */
 
 import { showStatus } from "./dialogs.js";
-import { button } from "./elements.js";
-import { emptyState, listHeader, messageRows, refreshButton, selectionBar, splitView } from "./lists.js";
+import { button, h } from "./elements.js";
+import { emptyState, listHeader, messageRow, messageRows, refreshButton, selectionBar, splitView } from "./lists.js";
 import { decide, messageView } from "./message.js";
 import { get } from "./session.js";
 import { hashFor, page, render } from "./state.js";
-import { number, pluralize } from "./words.js";
+import { nextText, number, pluralize } from "./words.js";
 
 const MAX_SELECTED = 5000; // the most keys that the server lists
 
 export function inDoubtView() {
 	const { list } = page;
-	if (list?.items?.length === 0 && !page.path[1])
+	if (list?.items?.length === 0 && !list.followers && !page.path[1])
 		return emptyState("good", "No In Doubt messages", "There is nothing to decide.", refreshButton());
 	const keys = [...page.selected];
 	const name = pluralize(keys.length, "message");
 	return splitView(
 		[
 			listHeader("In Doubt", selectAllButton(list)),
-			messageRows(
-				(message) => hashFor("in-doubt", message.key),
-				(message) => message.hint || message.text,
-				true,
-			),
+			messageRows(hrefOf, subtitleOf, true),
+			list?.followers && followersSection(list),
 			selectionBar(
 				list?.items?.some((message) => message.outgoing) && button("Send again", () => decide.send(keys, name)),
 				button("Mark as done", () => decide.duplicate(keys, name)),
@@ -32,6 +29,23 @@ export function inDoubtView() {
 		],
 		messageView(hashFor("in-doubt")),
 		page.path[1],
+	);
+}
+
+const hrefOf = (message) => hashFor("in-doubt", message.key);
+const subtitleOf = (message) =>
+	[nextText(message), message.lookup_answer && `Its lookup ${message.lookup_answer}.`, message.hint || message.text].filter(Boolean).join(" ");
+
+/** Return the first of the messages that wait behind another one. They cannot be selected, because they need no decision. */
+function followersSection({ followers: { total, items }, gaps }) {
+	const row = (message) => messageRow(message, hrefOf(message), nextText(message), false, undefined, false, page.message?.key === message.key);
+	return h(
+		"section",
+		{ key: "followers", "aria-label": "Waiting in line" },
+		gaps.map((gap) => h("p", { class: "none next" }, gap)),
+		h("h2", { class: "next" }, `${number(total)} waiting in line`),
+		h("ul", { class: "rows" }, items.map(row)),
+		total > items.length && h("p", { class: "none next" }, `And ${number(total - items.length)} more. They run by themselves, in order.`),
 	);
 }
 

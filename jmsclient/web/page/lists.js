@@ -22,7 +22,7 @@ export function messageRows(hrefOf, subtitleOf, selectable) {
 	];
 }
 
-function messageRow(message, href, subtitle, selectable, outcome, checked, open) {
+export function messageRow(message, href, subtitle, selectable, outcome, checked, open) {
 	const box = {
 		type: "checkbox",
 		checked,

@@ -58,10 +58,11 @@ function onOverview(overview) {
 	if (page.listed) page.listed.lowest = Math.min(page.listed.lowest, currentCount() ?? Infinity);
 	showProgress();
 	justSignedIn = false;
-	if (Date.now() > nextReloadAt && (settled || ["decided", "running", "waiting"].includes(page.message?.state))) reloadMessage();
+	if (Date.now() > nextReloadAt && (settled || movesByItself(page.message))) reloadMessage();
 	render();
 }
 
+const movesByItself = (message) => ["decided", "running", "waiting", "behind"].includes(message?.state) || message?.waits_for === "rerun";
 const currentCount = () => page.now?.counts[LISTS[page.path[0]]?.count];
 
 /** Remember the size of a list once it has been loaded completely. The broker may also count messages that it does not list. */

@@ -37,6 +37,11 @@ export function otherServiceWarning(group) {
 	if (group.service && group.service !== "default") return `Belongs to another service: ${group.service}.`;
 	return `Belongs to another service${group.destination && `, which reads ${group.destination}`}.`;
 }
+/** Return what happens next to a parked message. The time of a rerun is local, like the page's other times. */
+export function nextText({ next, due_at: dueAt }) {
+	const text = dueAt ? next.replace(/ at .*/, ` at ${clockTime(dueAt)}${dueAt - page.now.at > 43200 ? ` on ${DAYS.format(dueAt * 1000)}` : ""}`) : next;
+	return text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "";
+}
 export const PENDING_KINDS = {
 	unborn: ["not due yet", "Their delivery time has not come."],
 	uncommitted_sent: ["being sent", "Sent in a transaction that has not ended."],
@@ -47,6 +52,7 @@ export const PENDING_KINDS = {
 };
 export const STATES = {
 	in_doubt: ["look", "In Doubt"],
+	behind: ["good", "Waiting in line"],
 	dead_letter: ["wrong", "Dead letter"],
 	refused: ["wrong", "Refused"],
 	decided: ["good", "Decided"],

@@ -1,0 +1,84 @@
+"""Counts the parked messages by what they wait for, and reads only the oldest ones to do so (OP-9, TR-88).
+
+Beyond those, a line's length gives the number of its followers, and the head of a long line is looked up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.results import ParkedMessage
+from jmsclient.operations.prospects import Prospect, ProspectReader
+
+MAX_READ = 200
+"""The number of messages that are read from each history."""
+MAX_HEADS = 20
+
+
+@dataclass(slots=True)
+class ParkedCensus:
+    """The undecided messages of some histories. `in_doubt` counts all except the `followers`, and is an estimate unless `exact`."""
+
+    in_doubt: int = 0
+    exact: bool = True
+    followers: int = 0
+    needing_person: int = 0
+    rerunning: int = 0
+    unread: int = 0
+    """The messages that may need a person too."""
+    oldest: float = 0.0
+    """The seconds for which a message has waited for a person."""
+    read_followers: list[tuple[ParkedMessage, Prospect]] = field(default_factory=list)
+    late_heads: list[tuple[DocumentHistory, ParkedMessage]] = field(default_factory=list)
+    """The heads that the history lists behind the messages that were read, because a rerun has parked them again."""
+
+
+def take_census(histories: Iterable[DocumentHistory]) -> ParkedCensus:
+    """Count the undecided messages of these histories. Raises HistoryUnavailableError."""
+    census = ParkedCensus()
+    for history in histories:
+        if (count := history.count_parked()).messages:
+            census.exact &= count.exact
+            _add_history(census, history, count.messages)
+    return census
+
+
+def _add_history(census: ParkedCensus, history: DocumentHistory, total: int) -> None:
+    reader = ProspectReader(history)
+    read = list(reader.of_each(islice(history.list_parked(page_size=MAX_READ), MAX_READ)))
+    followers = [(parked, prospect) for parked, prospect in read if prospect.waits_for == "head"]
+    others = [(parked, prospect) for parked, prospect in read if prospect.waits_for != "head"]
+    census.read_followers += followers
+    follower_count, unread = len(followers), 0
+    if len(read) == MAX_READ:
+        heads = _late_heads(history, followers, others)
+        census.late_heads += [(history, head) for head in heads]
+        others += reader.of_each(heads)
+        lengths = {(parked.trigger, each.front.line.id): each.front.line.length for parked, each in followers if each.front}
+        follower_count = max(follower_count, sum(lengths.values()) - len(lengths))
+        unread = max(0, total - follower_count - len(others))
+
+    ages = [parked.age for parked, prospect in others if prospect.waits_for == "person"]
+    census.in_doubt += len(others) + unread
+    census.followers += follower_count
+    census.needing_person += len(ages)
+    census.rerunning += len(others) - len(ages)
+    census.oldest = max([census.oldest, *ages])
+    if unread and (followers or reader.has_reruns):
+        census.unread += unread
+    else:
+        census.needing_person += unread
+
+
+def _late_heads(
+    history: DocumentHistory, followers: list[tuple[ParkedMessage, Prospect]], others: list[tuple[ParkedMessage, Prospect]]
+) -> list[ParkedMessage]:
+    """Look up the undecided heads of these followers that are not among the other messages."""
+    known = {(parked.trigger, parked.id, parked.source) for parked, _ in (*followers, *others)}
+    heads = dict.fromkeys((parked.trigger, *prospect.head) for parked, prospect in followers if prospect.head)
+    missing = islice((head for head in heads if head not in known), MAX_HEADS)
+    found = (parked for trigger, id_, source in missing for parked in history.find_parked(id_, trigger, source=source))
+    return [parked for parked in found if parked.decision is None]
