@@ -303,3 +303,13 @@ def test_session_does_not_poll_while_its_consumer_closes():
     assert (closing.must_close, model.polling) == (True, set())
     model.step()
     assert model.polling == {closing}
+
+
+@pytest.mark.parametrize("keeps_order", [False, True])
+def test_other_sessions_wait_for_a_closing_consumer_only_to_keep_the_order(keeps_order):
+    model = Model(1, keeps_order=keeps_order)
+    [closing] = model.ledger.records
+    closing.session.consumer, closing.must_close = "open", True
+    model.ledger.add(Session(), 0.0)
+    model.request(1, steps=1)
+    assert bool(model.polling) != keeps_order
