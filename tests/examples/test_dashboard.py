@@ -20,6 +20,9 @@ WORKER = {
     "buffer_buffered_taken{": "30x9",
     "buffer_taken_total{": "0+600x9",
     "buffer_discarded_total{": "0+60x9",
+    "in_doubt_needing_person{": "2x9",
+    "in_doubt_messages{": "5x9",
+    "in_doubt_followers{": "7x9",
     'process_seconds_bucket{le="0.1",': "0+300x9",
     'process_seconds_bucket{le="1.0",': "0+594x9",
     'process_seconds_bucket{le="+Inf",': "0+600x9",
@@ -29,6 +32,7 @@ WORKER = {
 EXPECTED = {
     "Read ahead: buffered messages": {"buffered": 80, "taken": 60},
     "Read ahead: taken and discarded": {"taken": 20, "discarded": 2},
+    "Parked messages": {"needing a person": 2, "in doubt": 5, "followers": 7},
     "Handler time": {"median": 0.1, "p99": 1, "mean": 0.25},
 }
 
@@ -59,7 +63,7 @@ def test_prometheus_accepts_every_query(tmp_path):
     evaluate(tmp_path, [], {query: [] for query in queries().values()})
 
 
-def test_read_ahead_and_handler_time_combine_the_workers_of_the_selected_job(tmp_path):
+def test_panels_combine_the_workers_of_the_selected_job(tmp_path):
     inputs = [
         {"series": f'jmsclient_{start}job="{job}",instance="{instance}",trigger="book"}}', "values": values}
         for job, instance in (("shop", "a"), ("shop", "b"), ("bank", "c"))
