@@ -3,10 +3,13 @@
 import pytest
 
 from jmsclient import Status
+from jmsclient.history.commands import Claim
+from jmsclient.history.lines import NEXT_IN_LINE
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.steps import Ledger, StoredStep
 from jmsclient.testing import ManualClock
 from jmsclient.trigger.reruns import watch
+from jmsclient.trigger.reruns.outlook import RERUN
 from jmsclient.trigger.reruns.scope import RerunScope
 from jmsclient.trigger.reruns.watch import SLOW_POLL, RerunWatch
 
@@ -119,6 +122,18 @@ def test_count_follows_the_decisions_of_a_person(crowded):
     crowded.counts()
     crowded.poll(5)
     assert crowded.counts() == (49, 48, 0)
+
+
+@pytest.mark.parametrize("author", [RERUN, NEXT_IN_LINE, "on call"])
+def test_abandoned_run_needs_no_person_and_keeps_its_decision(author):
+    scene = Scene()
+    for key in "abcde":
+        scene.park(key)
+        scene.history.decide("t", key, Status.NEW, author)
+        scene.history.exchange([Claim(trigger="t", id=key, source="uuid", token="rerun", lease=1.0, decided=True)])
+    scene.poll()
+    assert scene.counts() == (5, 0, 0)
+    assert {(parked.abandoned, parked.decided_by) for parked in scene.history.scan_parked("t")} == {(True, author)}
 
 
 def test_watch_counts_more_messages_than_it_remembers(crowded, monkeypatch):
