@@ -74,16 +74,17 @@ def _during_calls(service: ParcelService, wave: Wave, behaviour: Behaviour) -> I
         yield
 
 
+# The restart comes early, because each message that a restarted Redis may have forgotten then waits twice for `after`.
 INCIDENTS = (
     partial(fail_carrier, Behaviour(fails=True, drops_half=True, fails_lookups=True, green_checks=0)),
+    restart_history,
+    kill,
     freeze,
     partial(fail_carrier, Behaviour(answers_after=2 * CLIENT_TIMEOUT, drops_half=True, fails_lookups=True)),
     lose_history,
     partial(fail_carrier, Behaviour(fails=True, lateness=0.7 * AFTER)),
     kill,
     partial(fail_carrier, Behaviour(fails=True, lateness=0.2 * AFTER, lag=0.5 * AFTER)),
-    restart_history,
-    kill,
 )
 
 
