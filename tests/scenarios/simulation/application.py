@@ -34,6 +34,7 @@ class Application:
         self._handler = Handler(world, config, self.orders)
         self.responder = Responder(world, config)
         self.runs = self._handler.runs
+        self.provider = self._handler.provider
 
     def __str__(self) -> str:
         default = {name: value for name, (_, value, _) in FEATURES.items()}

@@ -14,6 +14,7 @@ from jmsclient import Delivery, JmsClientError, Message, Queue, Session, Transie
 from jmsclient.history import HistoryTransaction
 from tests.scenarios.simulation.middleware import Call, current_call
 from tests.scenarios.simulation.orders import Order, Run
+from tests.scenarios.simulation.provider import Provider
 from tests.scenarios.simulation.world import World
 
 OUTPUTS = INVOICES, PARCELS = Queue("invoices"), Queue("parcels")
@@ -29,6 +30,7 @@ class Handler:
         self._world = world
         self._config = config
         self._orders = orders
+        self.provider = Provider(world) if config.steps else None
         self._failure_probability = world.draw("failing", 0.0, 0.15, 0.4)
         self._durations = world.draw("durations", (0,), (0, 0, 0, 0, 0, 0.05), (0, 0.003, 0.05), (0, 0.05, 1, 12))
         if config.timeout and config.parameter == "transaction":  # the deadline then falls just before or in the commit
@@ -75,6 +77,8 @@ class Handler:
         with self._running(arguments) as call:
             for queue, message in self._outgoing(call.runs) if hasattr(arguments, "session") else ():
                 arguments.session.create_producer(queue).send(message)
+            if self.provider:
+                self.provider.take_steps(arguments.delivery, call.runs[0])
             if seconds := self._duration():
                 self._world.scheduler.sleep(seconds)
 
@@ -82,6 +86,8 @@ class Handler:
         with self._running(arguments) as call:
             for queue, message in self._outgoing(call.runs) if hasattr(arguments, "session") else ():
                 await (await arguments.session.create_producer(queue)).send(message)
+            if self.provider:
+                await self.provider.take_steps_async(arguments.delivery, call.runs[0])
             if seconds := self._duration():
                 await asyncio.sleep(seconds)
 
@@ -128,7 +134,7 @@ class Handler:
             if self._may_have_timed_out(call.runs[0]):
                 call.fail()
             raise
-        except JmsClientError:  # raised by the session
+        except JmsClientError:  # raised by the session or a step
             call.fail()
             raise
         finally:

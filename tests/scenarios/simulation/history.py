@@ -34,6 +34,9 @@ from tests.scenarios.simulation.world import World
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting", "next_due", "release_due")
 OUTBOX_CALLS += ("triggers", "in_use", "backlog_with_delayed")
 
+LINE_REASONS = ("step", "behind")
+"""The reasons of the parked messages that hold their key's order, and that the worker runs again by itself."""
+
 
 class ConstraintError(Exception):
     """The database's own error, as Django raises it from a commit."""
@@ -49,6 +52,7 @@ class HistoryServer:
         self.open_transactions: list[Process] = []
         """The process of each transaction that has begun, and whose commit or rollback has not run to its end."""
         self.ever_parked: set[str] = set()
+        self.ever_parked_out_of_line: set[str] = set()
         self.forgotten: set[str] = set()
         """The orders that were parked, in a join's set or in the outbox when the store lost its entries."""
 
@@ -85,6 +89,8 @@ class HistoryServer:
         # A dead letter that is retried through the history is parked with a decision. A duplicate only adds its copy to that entry.
         if reply.done and isinstance(command, Park) and not (reply.entry and reply.entry.decision == "new"):
             self.ever_parked.add(parked_order(command))
+        if reply.done and isinstance(command, Park) and command.reason not in LINE_REASONS:
+            self.ever_parked_out_of_line.add(parked_order(command))
         return reply
 
     def complete_all(self, completions: Sequence[Complete]) -> bool:

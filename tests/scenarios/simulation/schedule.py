@@ -73,6 +73,8 @@ class Schedule:
                 raise host.trigger.pipeline.error
             if host.trigger and host.trigger.reason == "retry_failure":
                 host.command(host.resume)
+        if self._deployment.application.config.steps:  # a message that was parked for another reason can hold a line
+            self._deployment.decide_parked()
         return self._deployment.unfinished()
 
     def _remaining_threads(self) -> list[str]:

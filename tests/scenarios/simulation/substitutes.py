@@ -56,6 +56,10 @@ class LibraryFuture(Future):
         _wait([self])
         return super().result()
 
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        _wait([self], timeout)
+        return super().exception(0)
+
 
 class ProcessDict(dict):
     """Replaces a module's dictionary that is read through `copy`, so that each simulated process sees only its own entries."""

@@ -1,7 +1,7 @@
 """Runs real workers with injected faults in simulated time. See docs/contributing/simulation.md.
 
-The simulation checks TR-34 to TR-39, TR-43, TR-45, TR-49, TR-53, TR-61, TR-70 and IF-18. Each test starts a process, because a
-simulation permanently replaces the library's threads and clocks.
+The simulation checks TR-34 to TR-39, TR-43, TR-45, TR-49, TR-53, TR-61, TR-70, TR-87, TR-88 and IF-18. Each test starts a process,
+because a simulation permanently replaces the library's threads and clocks.
 """
 
 from __future__ import annotations
@@ -73,6 +73,7 @@ def test_schedules_cover_every_fault_and_message_path() -> None:
     expected += ["outbox settle", "[Join", "in the database: yes", "middleware raises", "middleware suppresses", "source=topic"]
     expected += ["outbox release_due", "subscription=billing", "stream=True", "on_loop=True"]
     expected += ["java_client=True", "enabled=False", "suspend_after=2", "answers a duplicate"]
+    expected += ["answer lost", "request lost", "handler lookup", "waits_in_line"]
     assert [details for details in expected if details not in trace] == []
 
 
