@@ -78,7 +78,7 @@ class Carrier:
         return answer
 
     def _starts_hanging(self, request: httpx2.Request) -> bool:
-        if hangs := self.hangs and request.url.path == self.path:
+        if hangs := self.hangs and (request.method, request.url.path) == ("POST", self.path):
             self.is_hanging.set()
         return hangs
 
@@ -88,6 +88,9 @@ class Carrier:
             if self.health_checks > 1:
                 self.outage = None
             return httpx2.Response(200 if self.outage is None else 503)
+        if request.method == "GET":
+            state = self.providers[request.url.path].states.get(int(request.url.params["id"]))
+            return httpx2.Response(200, text=f"[{state or ''}]")
         if self.outage is None or request.url.path != self.path:
             return self.providers[request.url.path].respond(request)
         if isinstance(self.outage, Exception):
@@ -97,11 +100,11 @@ class Carrier:
 
 def as_async(text: str) -> str:
     """Make the changes that the page lists for asyncio."""
-    text = re.sub(r"^def (post|ship)\(", r"async \g<0>", text, flags=re.MULTILINE)
+    text = re.sub(r"^def (find|post|ship)\(", r"async \g<0>", text, flags=re.MULTILINE)
     return re.sub(r"= (client\.|delivery\.once)", r"= await \1", text).replace("httpx2.Client", "httpx2.AsyncClient")
 
 
-Build = Callable[[Carrier], ModuleType]
+Build = Callable[..., ModuleType]
 
 
 @pytest.fixture(params=[str, as_async], ids=["plain", "async"])
@@ -115,12 +118,12 @@ def build(style: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
-    def load(name: str) -> ModuleType:
-        (tmp_path / name).write_text(style(block_of(PAGE, name)), encoding="utf-8")
+    def load(name: str, *, without: str = "") -> ModuleType:
+        (tmp_path / name).write_text(style(re.sub(without, "", block_of(PAGE, name))), encoding="utf-8")
         return load_program(tmp_path / name)
 
-    def build(carrier: Carrier) -> ModuleType:
-        module = load("carrier.py")
+    def build(carrier: Carrier, *, has_lookup: bool = True) -> ModuleType:
+        module = load("carrier.py", without="" if has_lookup else "@resolved_by.*\n")
         transport = httpx2.MockTransport(carrier.respond_async if style is as_async else carrier.respond)
         module.client = type(module.client)(base_url="http://carrier.test", transport=transport)
         monkeypatch.setattr(httpx2, "get", lambda url, timeout: carrier.respond(httpx2.Request("GET", url)))
@@ -165,9 +168,23 @@ def test_own_test_passes_and_the_commands_find_the_service(jmsclient: CommandLin
     assert [name for name in ("shipments", "positions", "depots") if name not in explained.stdout] == []
 
 
-def test_crash_repeats_no_call_and_parks_only_inside_a_step(jms: Jms, build: Build) -> None:
+@each_step
+@pytest.mark.parametrize("arrives", [True, False], ids=["answer lost", "request lost"])
+def test_worker_finishes_an_unclear_call_and_then_the_customers_next_shipment(
+    jms: Jms, build: Build, step: str, arrives: bool
+) -> None:
+    carrier = Carrier(step, Reaction(503, STEPS[step][1].state if arrives else None))
+    jms.run(build(carrier).worker)
+    jms.send("shipments", shipment(17))
+    jms.send("shipments", shipment(17) | {"id": 18})
+
+    assert [jms.receive("shipped").body for _ in range(2)] == [SHIPPED, SHIPPED | {"id": 18}]
+    assert (carrier.effects, carrier.posts) == ([[17, 18], [17, 18]], 2 if arrives else 3)
+
+
+def test_crash_without_a_lookup_repeats_no_call_and_parks_only_inside_a_step(jms: Jms, build: Build) -> None:
     carrier, outcomes = Carrier(), set()
-    app = build(carrier)
+    app = build(carrier, has_lookup=False)
 
     def check(scenario: Jms) -> None:
         assert max(map(len, carrier.effects)) <= 1, "called twice"
@@ -181,12 +198,12 @@ def test_crash_repeats_no_call_and_parks_only_inside_a_step(jms: Jms, build: Bui
 
 @each_step
 @pytest.mark.parametrize("failure", UNCLEAR.values(), ids=UNCLEAR.keys())
-def test_unclear_call_is_parked_and_done_completes_it(
+def test_unclear_call_without_a_lookup_is_parked_and_done_completes_it(
     jms: Jms, build: Build, history: DocumentHistory, step: str, failure: dict[str, object]
 ) -> None:
     _, success, reference = STEPS[step]
     carrier = Carrier(step, Reaction(state=success.state, **failure))
-    jms.run(build(carrier).worker, history=history)
+    jms.run(build(carrier, has_lookup=False).worker, history=history)
     handle(jms, 17)
     assert ([parked.reason for parked in jms.in_doubt], carrier.posts, shipped(jms)) == (["step"], 1, set())
 
@@ -199,7 +216,7 @@ def test_unclear_call_is_parked_and_done_completes_it(
 @each_step
 def test_call_that_never_arrived_is_repeated_after_not_done(jms: Jms, build: Build, history: DocumentHistory, step: str) -> None:
     carrier = Carrier(step, Reaction(httpx2.ReadTimeout("no answer"), None))
-    jms.run(build(carrier).worker, history=history)
+    jms.run(build(carrier, has_lookup=False).worker, history=history)
     handle(jms, 17)
     history.decide_step(TRIGGER, "17", done=False, by="operator")
     assert_shipped_once(jms, carrier)
@@ -218,7 +235,7 @@ def test_call_without_an_effect_is_retried(jms: Jms, build: Build, step: str, an
 @pytest.mark.parametrize(("status", "parked", "dead"), [(500, 1, 0), (422, 0, 1)])
 def test_one_bad_shipment_is_posted_once_and_pauses_no_other(jms: Jms, build: Build, status: int, parked: int, dead: int) -> None:
     carrier = Carrier("buy", Reaction(status, None))
-    jms.run(build(carrier).worker)
+    jms.run(build(carrier, has_lookup=False).worker)
     handle(jms, 17, 18)
     assert (len(jms.in_doubt), len(jms.dead_letters), carrier.posts, shipped(jms)) == (parked, dead, 2, {"shipped-18"})
 
@@ -246,7 +263,7 @@ def test_outage_suspends_the_trigger_until_the_monitor_succeeds(jms: Jms, build:
 def test_outage_that_answers_503_suspends_the_trigger_after_ten_shipments(jms: Jms, build: Build) -> None:
     carrier = Carrier()
     carrier.outage = 503
-    worker = build(carrier).worker
+    worker = build(carrier, has_lookup=False).worker
     jms.run(worker)
     handle(jms, *range(9))
     assert (len(jms.in_doubt), worker.triggers["shipments"].state) == (9, "enabled")
