@@ -13,7 +13,6 @@ from types import ModuleType
 import httpx2
 import pytest
 
-from jmsclient import Status
 from jmsclient.history import DocumentHistory, open_history
 from jmsclient.testing import Jms
 from tests.support.cli import CommandLine, jmsclient  # noqa: F401  a fixture
@@ -275,23 +274,16 @@ def test_outage_that_answers_503_suspends_the_trigger_after_ten_shipments(jms: J
 
 
 @each_step
-def test_hang_parks_the_shipment_and_a_decision_completes_it(
-    jms: Jms, build: Build, history: DocumentHistory, style: Callable[[str], str], step: str
-) -> None:
+def test_hang_parks_the_shipment_and_the_worker_completes_it(jms: Jms, build: Build, step: str) -> None:
     carrier = Carrier(step)
     carrier.hangs = True
-    jms.run(build(carrier).worker, history=history)
+    worker = build(carrier).worker
+    jms.run(worker)
     jms.send("shipments", shipment(17))
     assert carrier.is_hanging.wait(30)
     jms.clock.advance(26)
-    wait_until(history.in_doubt)
-    assert [parked.reason for parked in history.in_doubt()] == ["step" if style is as_async else "timeout"]
+    wait_until(lambda: worker.triggers["shipments"].counters["parked"])
     carrier.is_released.set()
 
-    if style is as_async:
-        history.decide_step(TRIGGER, "17", done=True, result=STEPS[step][2], by="operator")
-    else:  # the thread records the late answer
-        wait_until(lambda: history.steps(TRIGGER, "17")[-1].state == "done")
-        history.decide(TRIGGER, "17", Status.NEW, by="operator")
-
     assert_shipped_once(jms, carrier)
+    assert carrier.posts == 1
