@@ -89,7 +89,9 @@ class HistoryServer:
         # A dead letter that is retried through the history is parked with a decision. A duplicate only adds its copy to that entry.
         if reply.done and isinstance(command, Park) and not (reply.entry and reply.entry.decision == "new"):
             self.ever_parked.add(parked_order(command))
-        if reply.done and isinstance(command, Park) and command.reason not in LINE_REASONS:
+        if (
+            reply.done and isinstance(command, Park) and command.reason not in (*LINE_REASONS, "parked")
+        ):  # the last is a further copy
             self.ever_parked_out_of_line.add(parked_order(command))
         return reply
 
