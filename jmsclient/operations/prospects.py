@@ -99,7 +99,7 @@ class ProspectReader:
         return {trigger: _SCOPES.get(facts.rerun_scope, RerunScope.NONE) for trigger, facts in records.items()}
 
     def _of_trigger(self, trigger: str, messages: Sequence[ParkedMessage]) -> list[Prospect]:
-        has_steps = any(parked.reason == "step" for parked in messages)
+        has_steps = any(parked.reason == "step" or parked.abandoned for parked in messages)
         scope = self._scopes.get(trigger, RerunScope.NONE) if has_steps else RerunScope.NONE
         found = outlooks(self._history, scope, messages)
         line_ids = {outlook.ticket.line for outlook in found if outlook.waits_for == "head"} - {""}

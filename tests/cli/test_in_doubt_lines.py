@@ -7,7 +7,7 @@ import pytest
 
 from jmsclient import connect
 from jmsclient.cli.main import main
-from jmsclient.history import open_history
+from jmsclient.history import Claim, open_history
 from jmsclient.trigger.reruns.outlook import RERUN
 from tests.support.parked_lines import DONE, NOT_FOUND, ParkedLines
 
@@ -117,3 +117,12 @@ def test_followers_are_decided_by_their_reason_or_id(ship, run, selection):
 def test_statistics_count_followers_apart(ship, run):
     states = json.loads(run("history stats --format json").out)
     assert (states["in_doubt"], states["behind"]) == (3, 2)
+
+
+@pytest.mark.parametrize(("author", "waits_for"), [(RERUN, "rerun"), ("on call", "person")])
+def test_killed_run_needs_a_person_only_if_a_person_decided_it(history, run, author, waits_for):
+    ParkedLines(history).head("a1", DONE)
+    [parked] = history.in_doubt()
+    history.decide(parked.trigger, "a1", "new", author)
+    history.exchange([Claim(trigger=parked.trigger, id="a1", source=parked.source, token="killed", lease=0.0, decided=True)])
+    assert listed(run)["a1"]["waits_for"] == waits_for

@@ -124,15 +124,15 @@ def test_count_follows_the_decisions_of_a_person(crowded):
     assert crowded.counts() == (49, 48, 0)
 
 
-@pytest.mark.parametrize("author", [RERUN, NEXT_IN_LINE, "on call"])
-def test_abandoned_run_needs_no_person_and_keeps_its_decision(author):
+@pytest.mark.parametrize(("author", "needing_person"), [(RERUN, 0), (NEXT_IN_LINE, 0), ("on call", 5)])
+def test_abandoned_run_needs_a_person_only_if_a_person_decided_it(author, needing_person):
     scene = Scene()
     for key in "abcde":
         scene.park(key)
         scene.history.decide("t", key, Status.NEW, author)
         scene.history.exchange([Claim(trigger="t", id=key, source="uuid", token="rerun", lease=1.0, decided=True)])
     scene.poll()
-    assert scene.counts() == (5, 0, 0)
+    assert scene.counts() == (5, needing_person, 0)
     assert {(parked.abandoned, parked.decided_by) for parked in scene.history.scan_parked("t")} == {(True, author)}
 
 
