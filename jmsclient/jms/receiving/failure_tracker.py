@@ -13,6 +13,7 @@ from types import TracebackType
 from cachetools import LRUCache
 
 from jmsclient.concurrency.backoff import backoff_delay
+from jmsclient.transport.brokers.origin import first_id
 from jmsclient.transport.contract import Arrival
 
 INITIAL_REDELIVERY_DELAY = 0.1
@@ -50,7 +51,7 @@ class FailureTracker:
 
     def record(self, arrival: Arrival, error: BaseException) -> Failure:
         """Count a failure of a message, and return its redelivery delay and how to log it."""
-        message_id = arrival.content.message_id
+        message_id = first_id(arrival.content)
         earlier_failures = arrival.delivery_count - 1 if message_id is None else self._failure_counts.get(message_id, 0)
         if message_id is not None:
             self._failure_counts[message_id] = earlier_failures + 1

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from jmsclient.destination import Destination, Queue, display_name
-from jmsclient.errors import InvalidDestinationError, JmsClientError
+from jmsclient.errors import InvalidDestinationError, JmsClientError, MessageFormatError
 from jmsclient.message.content import Content
 from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.message.dead_letter import FAILED_AT, ORIGIN_PROPERTIES, ORIGINAL_DESTINATION
@@ -32,8 +32,16 @@ _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 
 def original_id(content: Content) -> str | None:
     """Return the original id of a copied message if the provider has assigned it a new id, and otherwise None."""
-    first_id = content.properties().get(ORIGINAL_ID)
-    return first_id if isinstance(first_id, str) else None
+    stated_id = content.properties().get(ORIGINAL_ID)
+    return stated_id if isinstance(stated_id, str) else None
+
+
+def first_id(content: Content) -> str | None:
+    """Return the id that all deliveries of a message share. Artemis's client gives an AMQP message a new id at each delivery."""
+    try:
+        return original_id(content) or content.message_id
+    except MessageFormatError:
+        return content.message_id
 
 
 @dataclass(frozen=True, slots=True)

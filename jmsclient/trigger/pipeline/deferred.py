@@ -18,6 +18,7 @@ from itertools import count
 from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.history.owner import is_dead
+from jmsclient.transport.brokers.origin import first_id
 from jmsclient.transport.contract import RELEASE, Arrival, Outcome
 from jmsclient.trigger.pipeline.sizing import BufferSizing
 from jmsclient.trigger.state.context import TriggerContext
@@ -187,7 +188,7 @@ class DeferredMessages:
 
     def _report_blocking(self, item: WorkItem, seconds: float, *, has_failed: bool) -> None:
         """Log, once per message, that the message blocks later ones and for how long (TR-62, TR-71)."""
-        message_id = item.arrival.content.message_id
+        message_id = first_id(item.arrival.content)
         if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported_ids:
             return
         self._reported_ids.append(message_id)

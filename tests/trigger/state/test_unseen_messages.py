@@ -10,6 +10,7 @@ from jmsclient import Message, Worker
 from jmsclient.buffer.intake import Intake
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.message import MessageKind, PlainContent
+from jmsclient.message.copy_rules import ORIGINAL_ID
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.testing.scripted.state import Queues
@@ -108,6 +109,16 @@ def test_only_a_first_delivery_with_an_id_is_remembered_and_only_once(message_id
     unseen = UnseenMessages("book", None, counts_losses=True)
     unseen.lost([arrival(first_count)])
     assert [unseen.take(arrival(first_count + 1)) for _ in range(2)] == [expected, False]
+
+
+def test_message_is_recognised_although_each_delivery_has_a_new_id():
+    def arrival(count):
+        content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id=f"ID:{count}", properties={ORIGINAL_ID: "ID:first"})
+        return Arrival(None, None, content, delivery_count=count, persistent=True, size=1)
+
+    unseen = UnseenMessages("book", None, counts_losses=True)
+    unseen.lost([arrival(1)])
+    assert unseen.take(arrival(2))
 
 
 @pytest.mark.rule("TR-53")
