@@ -106,6 +106,7 @@ EXCEPTIONS = {
     "needs a broker that refuses a send to a deleted queue": (ShippedArtemis.name,),  # it creates the queue again
     DELAY_REFUSED: (ShippedClassic.name,),
     NO_SCHEDULER: ("weblogic",),  # that stand-in is built on Classic
+    "needs exact delivery counts": (*_RABBITMQ, Classic.name, ShippedClassic.name),
     "needs browse": _RABBITMQ,
     "needs selectors": _RABBITMQ,  # its queues cannot filter
     MISSING_IS_UNEQUAL: (BrokerJ.name, "openmq"),

@@ -3,9 +3,9 @@
 import threading
 import time
 
-from jmsclient import Delivery, Retry, TransientError, TriggerOptions
+from jmsclient import Delivery, Done, Retry, TransientError, TriggerOptions, resolved_by
 from tests.acceptance.catalogue import scene
-from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs
+from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 EARLY_RESUMES = 25
 """More than the default delivery limit of any broker."""
@@ -42,6 +42,33 @@ def messages_with_one_key_keep_their_order(stage):
     with stage.worker(book, concurrency=3, order_by="customer", retry=Retry(1, first=0.1)):
         wait_for_runs(runs, len(orders))
     expect("runs by customer", sorted(runs, key=lambda order: order[0]), sorted(orders))
+
+
+@scene
+def parked_step_holds_its_key_until_its_lookup_finishes_it(stage):
+    payments, runs, can_answer = [], [], threading.Event()
+
+    def find(order: str):
+        return Done() if can_answer.is_set() else None
+
+    @resolved_by(find, after=TIMEOUT)
+    def pay(order: str):
+        payments.append(order)
+        if order == "a0":
+            raise TimeoutError("the answer was lost")
+
+    def book(order: str, delivery: Delivery):
+        delivery.once("pay", pay, order)
+        runs.append(order)
+
+    for order in ("a0", "a1", "a2", "b0"):
+        stage.send(order, properties={"customer": order[0]})
+    with stage.worker(book, concurrency=2, order_by="customer", in_doubt="run", history=stage.history_url):
+        wait_until(lambda: runs and {"a1", "a2"} <= {*stage.parked()}, TIMEOUT, message=lambda: f"Ran {runs}")
+        can_answer.set()
+        wait_for_runs(runs, 4)
+    expect("runs and payments", (runs, sorted(payments)), (["b0", "a0", "a1", "a2"], ["a0", "a1", "a2", "b0"]))
+    expect("parked", stage.parked(), [])
 
 
 @scene
