@@ -111,6 +111,15 @@ def test_resend_of_a_follower_is_a_copy(line):
     assert of("a", line.finished) == ["a2", "a3"]
 
 
+@pytest.mark.rule("TR-47")
+def test_correction_of_a_follower_is_kept(line):
+    line.send("a2 corrected", properties={"uuid": "a2"})
+    line.until(lambda: "id_reused" in line.parked().values())
+    line.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+    line.until(lambda: "a3" in line.finished)
+    assert (of("a", line.finished), list(line.parked().values())) == (["a2", "a3"], ["id_reused"])
+
+
 def test_expired_follower_is_dead_lettered(line):
     line.send("a4", time_to_live=0.3)
     line.send("a5")
