@@ -100,7 +100,8 @@ class RerunWatch:
         self._total = total
         if self._has_unlisted:
             return None
-        known = len(self._needing_person) + len(self._check_at)
+        heads = min(len(self._lines), total - self.followers)  # a head that was just parked again is not examined yet
+        known = max(heads, len(self._needing_person) + len(self._check_at))
         if self._has_forgotten:
             known = total - self.followers
         in_doubt = max(0, min(total, known)) if self.followers else total

@@ -4,7 +4,7 @@ import pytest
 
 from jmsclient import Status
 from jmsclient.history.commands import Claim
-from jmsclient.history.lines import NEXT_IN_LINE
+from jmsclient.history.lines import NEXT_IN_LINE, Front, join, run_together
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.steps import Ledger, StoredStep
 from jmsclient.testing import ManualClock
@@ -122,6 +122,16 @@ def test_count_follows_the_decisions_of_a_person(crowded):
     crowded.counts()
     crowded.poll(5)
     assert crowded.counts() == (49, 48, 0)
+
+
+def test_head_that_is_not_examined_yet_does_not_count_as_a_follower():
+    scene = Scene()
+    scene.poll()
+    for key, reason in {"a1": "step", "a2": "behind", "a3": "behind"}.items():
+        [line] = run_together(scene.history, [join("t", "a", (key, "uuid"))])
+        scene.park(key, reason=reason)
+        scene.watch.note_line(Front(line))
+    assert scene.counts() == (1, 0, 2)
 
 
 @pytest.mark.parametrize(("author", "needing_person"), [(RERUN, 0), (NEXT_IN_LINE, 0), ("on call", 5)])
