@@ -223,6 +223,9 @@ class RerunWatch:
             attempt=entry.attempt,
             envelope=b"",
             has_envelope=False,
+            decision=entry.decision,
+            decided_by=entry.decided_by,
+            abandoned=entry.state is State.PROCESSING,
         )
 
 
@@ -233,6 +236,8 @@ def watch_of(declaration: Declaration, clock: Clock) -> RerunWatch | None:
 
 
 def _is_undecided(entry: Entry) -> bool:
+    if entry.state is State.PROCESSING:  # the run for its decision may have been abandoned
+        return entry.decision is not None and not entry.lease_alive
     return entry.state is State.IN_DOUBT and entry.decision is None
 
 
