@@ -36,8 +36,8 @@ def print_listing(listed: Iterable[Listed], *, decided: bool, only_followers: bo
                 yield message, prospect
 
     print_parked(without_followers(), decided=decided)
-    followers.print()
-    if kinds.keys() - {None}:
+    followers.show()
+    if kinds["rerun"] or kinds["head"]:
         counts = f"need a person: {kinds['person']:,}; run again by themselves: {kinds['rerun']:,}"
         echo(f"{counts}; wait behind another message: {kinds['head']:,}", err=True)
     return bool(kinds)
@@ -72,7 +72,7 @@ class _Followers:
         if len(self._first) < MAX_FOLLOWER_ROWS:
             self._first.append((message, prospect))
 
-    def print(self) -> None:
+    def show(self) -> None:
         if not self._first:
             return
         echo("", "These messages have not run, and need no decision:")

@@ -12,7 +12,7 @@ from tests.support.waiting import TIMEOUT
 
 @pytest.mark.parametrize(("history", "expected"), [("memory:", ["claimed", "new", "completed"]), (None, ["new", "completed"])])
 def test_new_message_bypasses_the_policies_although_events_have_a_listener(monkeypatch, tmp_path, history, expected):
-    monkeypatch.delattr(DuplicatePolicy, "decide")
+    monkeypatch.setattr(DuplicatePolicy, "decide", None)
     url, handled, names = f"embedded:?store={tmp_path}/store.db", threading.Event(), []
     worker = jmsclient.Worker(url, history=history)
 
