@@ -79,6 +79,24 @@ def test_late_result_runs_the_rest_of_the_handler_once(shipping, monkeypatch):
     assert (shipping.effects, shipping.finished, shipping.attempts) == (["a1"], ["a1"], {"a1": 2})
 
 
+def test_function_that_outlives_its_lane_is_not_called_again(shipping, monkeypatch):
+    def revision():
+        return Ledger.of(shipping.history.lookup("ship", "a1", source="steps")).revision
+
+    monkeypatch.setattr(outlook, "MAX_RUNS", 1)  # so that only the running function writes the ledger
+    shipping.script["a1"] = [answer := threading.Event()]
+    shipping.send("a1")
+    with shipping.worker(timeout=0.1):
+        shipping.until(shipping.parked)
+        shipping.trigger.disable(grace=0.0)
+        shipping.trigger.enable()
+        before = revision()
+        shipping.until(lambda: revision() > before + 3)
+        answer.set()
+        shipping.until(lambda: not Ledger.of(shipping.history.lookup("ship", "a1", source="steps")).unfinished)
+    assert shipping.calls == ["a1"]
+
+
 def test_timeout_outside_a_step_waits_for_a_person(shipping):
     def ship(parcel: str, delivery: Delivery):
         delivery.once("book", shipping.book, parcel)
