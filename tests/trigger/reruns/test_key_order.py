@@ -5,9 +5,10 @@ import time
 import pytest
 
 from jmsclient import Delivery, InDoubtError, NoEffectError, Retry, Status, TransientNoEffectError, TriggerOptions
+from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import lines
-from jmsclient.history.commands import Read
+from jmsclient.history.commands import Claim, Read
 from jmsclient.trigger.pipeline import line_limit
 from tests.support.recorded import named
 
@@ -272,3 +273,25 @@ def test_ordinary_message_costs_no_further_call(shipping, monkeypatch, in_doubt)
         shipping.send("a1")
         shipping.until(lambda: shipping.trigger.counters["completed"])
     assert calls == [["Read", "Claim"] if in_doubt == "run" else ["Claim"], ["Complete"]]
+
+
+def test_follower_that_is_killed_outside_a_step_runs_again(line):
+    line.running.stop()
+    history, key = line.history, {"trigger": "ship", "source": "uuid"}
+    history.complete("ship", "a1", source="uuid", token=history.lookup("ship", "a1", source="uuid").token)
+    history.exchange([lines.release("ship", ("a2", "uuid"), 0), Claim(**key, id="a2", token="killed", lease=0.0, decided=True)])
+    with line.worker(lookup=False, **BY_CUSTOMER):
+        line.until(lambda: of("a", line.finished) == ["a2", "a3"])
+
+
+def test_follower_that_has_run_does_not_expire(shipping, monkeypatch):
+    shipping.script |= {"a1": ["late"], "a2": [TransientNoEffectError("busy")]}
+    shipping.send("a1")
+    shipping.send("a2", time_to_live=3600)
+    with shipping.worker(lookup=False, on_retry_failure="suspend", **BY_CUSTOMER):
+        shipping.until(lambda: "a2" in shipping.parked())
+        shipping.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+        shipping.until(lambda: shipping.trigger.state == "suspended")
+        monkeypatch.setattr(type(SYSTEM_CLOCK), "wall", lambda _: time.time() + 7200)
+        shipping.trigger.resume()
+        shipping.until_finished(1)

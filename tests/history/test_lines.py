@@ -1,0 +1,69 @@
+"""The records of a line keep its order through kills and races."""
+
+import pytest
+
+from jmsclient.history import lines
+from jmsclient.history.commands import BEHIND, Claim
+from tests.support.payments import DurableHistory
+
+pytestmark = pytest.mark.rule("TR-88")
+LINE = lines.line_id("a")
+
+
+@pytest.fixture
+def history():
+    with DurableHistory() as history:
+        yield history
+
+
+def run(history, task):
+    return lines.run_together(history, [task])[0]
+
+
+def join(history, key, reason=None):
+    """Claim a message and give it a place. Park it unless its worker is killed before it has a `reason`."""
+    history.claim("t", key, source="uuid", token=key)
+    run(history, lines.join("t", LINE, (key, "uuid")))
+    if reason is not None:
+        history.park("t", key, source="uuid", token=key, envelope=b"", reason=reason)
+
+
+def head(history):
+    return run(history, lines.read_and_advance("t", LINE)).head
+
+
+def test_place_waits_only_a_while_for_its_message_to_be_parked(history):
+    join(history, "a1")
+    assert head(history) == ("a1", "uuid")
+    history.clock.skipped += 2 * lines.PARKING_TIMEOUT
+    assert head(history) is None
+
+
+def test_running_follower_keeps_its_place_however_long_it_has_waited(history):
+    join(history, "a1", BEHIND)
+    join(history, "a2", BEHIND)
+    history.clock.skipped += 2 * lines.PARKING_TIMEOUT
+    head(history)
+    assert history.exchange([Claim(trigger="t", id="a1", source="uuid", token="run", decided=True)])[0].done
+    assert head(history) == ("a1", "uuid")
+
+
+def test_place_that_a_killed_worker_has_not_counted_is_skipped(history):
+    join(history, "a1", "step")
+    killed = lines.join("t", LINE, ("a2", "uuid"))
+    history.exchange(killed.send(history.exchange(next(killed))))
+    join(history, "a3", BEHIND)
+    history.complete("t", "a1", source="uuid", token="a1")
+    assert head(history) == ("a3", "uuid")
+
+
+def test_finished_places_are_dropped_in_few_calls(history, monkeypatch):
+    for number in range(200):
+        join(history, f"a{number}")
+        history.complete("t", f"a{number}", source="uuid", token=f"a{number}")
+    join(history, "last", BEHIND)
+    calls, exchange = [], history.exchange
+    monkeypatch.setattr(history, "exchange", lambda commands: calls.append(commands) or exchange(commands))
+    assert head(history) == ("last", "uuid")
+    assert len(calls) < 30
+    assert [parked.id for parked in history.decided("t")] == ["last"]
