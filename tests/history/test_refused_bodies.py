@@ -1,13 +1,15 @@
 """A body that is refused before any handler has run does not use up its key."""
 
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 
 from jmsclient import AcknowledgeMode, Delivery, Message, TriggerOptions, Worker, connect
 from jmsclient.errors import MessageFormatError
 from jmsclient.history import Claim, HistoryTransaction, Release, State
-from jmsclient.history.commands import INVALID_BODY
+from jmsclient.history.commands import INVALID_BODY, Reply
+from jmsclient.trigger.policies.unused_keys import _may_hide_own_run
 from tests.support.history import COMPACT, FAKEREDIS, REAL, create_history
 from tests.support.recorded import named
 from tests.support.waiting import TIMEOUT, wait_until
@@ -205,3 +207,13 @@ def test_correction_runs_in_a_history_transaction(desk):
 def test_correction_keeps_its_place_in_the_order(desk):
     desk.run(INVALID, VALID, {"id": 18, "fare": 13}, order_by=lambda message: "one", concurrency=4)
     assert desk.outcome() == ([12, 13], 1, [])
+
+
+@pytest.mark.parametrize(("count", "since_loss", "is_taken"), [(2, 10.0, False), (2, 90.0, True), (1, 10.0, True)])
+def test_redelivery_takes_no_key_that_it_may_have_taken_before_a_data_loss(count, since_loss, is_taken):
+    entry = SimpleNamespace(updated=60.0)
+    context = SimpleNamespace(
+        declaration=SimpleNamespace(name="t", history=SimpleNamespace(seconds_since_loss=lambda _: since_loss))
+    )
+    item = SimpleNamespace(arrival=SimpleNamespace(delivery_count=count))
+    assert _may_hide_own_run(context, item, Reply(done=False, cautious=True), entry) is not is_taken

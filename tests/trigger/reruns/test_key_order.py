@@ -2,15 +2,28 @@
 
 import time
 
+import fakeredis
 import pytest
 
-from jmsclient import Delivery, InDoubtError, NoEffectError, Retry, Status, TransientNoEffectError, TriggerOptions
+from jmsclient import (
+    AcknowledgeMode,
+    Delivery,
+    InDoubtError,
+    NoEffectError,
+    Retry,
+    Status,
+    TransientNoEffectError,
+    TriggerOptions,
+    connect,
+)
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history import lines
+from jmsclient.history import RedisHistory, lines
 from jmsclient.history.commands import Claim, Read
 from jmsclient.trigger.pipeline import line_limit
+from tests.support.environment import needs_lua
 from tests.support.recorded import named
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.rule("TR-88")
 BY_CUSTOMER = {"order_by": "customer", "concurrency": 4}
@@ -295,3 +308,26 @@ def test_follower_that_has_run_does_not_expire(shipping, monkeypatch):
         monkeypatch.setattr(type(SYSTEM_CLOCK), "wall", lambda _: time.time() + 7200)
         shipping.trigger.resume()
         shipping.until_finished(1)
+
+
+@needs_lua
+@pytest.mark.parametrize("was_delivered", [False, True], ids=["first delivery", "redelivery"])
+def test_follower_doubts_an_earlier_data_loss_only_if_it_may_have_run_before_it(shipping, was_delivered):
+    server = fakeredis.FakeRedis()
+    with RedisHistory(server, namespace="shop", may_forget=True) as shipping.history, connect(shipping.broker.url) as connection:
+        shipping.history.trust()
+        shipping.script["a1"] = ["late"]
+        shipping.send("a1")
+        with shipping.worker(lookup=False, **BY_CUSTOMER):
+            shipping.until(shipping.parked)
+        shipping.send("a2")
+        if was_delivered:
+            with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+                assert session.create_consumer("parcels").receive(timeout=TIMEOUT)
+                session.rollback()
+        server.delete(shipping.history._keys.mark("ship"))
+        with shipping.worker(lookup=False, **BY_CUSTOMER):
+            shipping.until(lambda: [parked.age > 0.05 for parked in shipping.history.in_doubt() if parked.id == "a2"] == [True])
+            shipping.history.decide("ship", "a1", Status.DUPLICATE, "on call")
+            shipping.until(lambda: shipping.finished or shipping.parked() == {"a2": "step"})
+    assert shipping.calls == (["a1"] if was_delivered else ["a1", "a2"])
