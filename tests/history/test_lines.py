@@ -7,7 +7,7 @@ from jmsclient.history.commands import BEHIND, Claim
 from tests.support.payments import DurableHistory
 
 pytestmark = pytest.mark.rule("TR-88")
-LINE = lines.line_id("a")
+LINE = lines.unread_line("a").id
 
 
 @pytest.fixture

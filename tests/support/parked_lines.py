@@ -22,7 +22,7 @@ class ParkedLines:
 
     def join(self, *ids):
         for id_ in ids:
-            lines.run_together(self.history, [lines.join("ship", lines.line_id(id_[0]), (id_, "uuid"))])
+            lines.run_together(self.history, [lines.join("ship", lines.unread_line(id_[0]).id, (id_, "uuid"))])
 
     def park(self, *ids, reason):
         self.history.exchange(
