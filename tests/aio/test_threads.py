@@ -65,6 +65,7 @@ async def test_acknowledge_uses_no_pool_thread(connection: aio.Connection, produ
         await (await consumer.receive()).acknowledge()
 
 
+@pytest.mark.slow
 @pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("url", "blocked"), [("memory", 100), ("attached", thread_pool.MAX_THREADS)], indirect=["url"])
 async def test_sends_blocked_by_quota_do_not_delay_acknowledge_or_close(

@@ -63,6 +63,7 @@ def test_json_output_includes_headers_and_properties(store: CommandLine) -> None
     assert first["destination"] == "queue:///orders"
 
 
+@pytest.mark.slow
 def test_browsing_an_unknown_queue_does_not_create_it(store: CommandLine) -> None:
     assert browse(store, queue="nowhere") == []
     assert "nowhere" not in store("destinations", "list", "--url", STORE).stdout
@@ -114,6 +115,7 @@ def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, argu
     assert jmsclient.files() == []
 
 
+@pytest.mark.slow
 def test_browsing_a_topic_is_refused(store: CommandLine) -> None:
     result = store("browse", "topic:///prices", "--url", STORE)
     assert (result.returncode, result.stdout) == (2, "")

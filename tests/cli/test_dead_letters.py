@@ -56,6 +56,7 @@ def list_dead_letters(jmsclient: CommandLine, *arguments: str) -> list[dict[str,
     return json_lines(result.stdout)
 
 
+@pytest.mark.slow
 def test_from_option_excludes_dead_letters_of_other_queues(failed: CommandLine) -> None:
     foreign = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
     assert failed("send", "DLQ", "hello", *foreign, "--url", STORE).returncode == 0
@@ -76,6 +77,7 @@ def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, fa
     json.loads(jmsclient("browse", "DLQ", "--url", STORE, "--format", "json").stdout, parse_constant=pytest.fail)
 
 
+@pytest.mark.slow
 def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     """The dead letters are listed, shown, and then requeued while the fixed worker runs."""
     letters = list_dead_letters(failed)
@@ -136,6 +138,7 @@ def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
     assert list_dead_letters(failed) == [second, third]
 
 
+@pytest.mark.slow
 def test_show_prints_plain_queue_names_for_people(failed: CommandLine) -> None:
     shown = failed("dead-letters", "show", list_dead_letters(failed)[0]["id"], "--url", STORE).stdout
     assert ["original_destination", "orders"] in [line.split() for line in shown.splitlines()]
@@ -183,6 +186,7 @@ def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, argu
     assert "DLQ" not in jmsclient("destinations", "list", "--url", STORE).stdout
 
 
+@pytest.mark.slow
 def test_time_filters_accept_a_utc_offset(failed: CommandLine) -> None:
     now = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime(time.time() + 60))
     assert len(list_dead_letters(failed, "--before", now)) == 3

@@ -49,6 +49,7 @@ def send(jmsclient: CommandLine, body: str, *options: str) -> None:
     assert result.returncode == 0, result.stderr
 
 
+@pytest.mark.slow
 def test_readme_worker_books_each_order_once_and_shows_a_price(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", readme_worker())
     for number in (17, 18, 17):
@@ -96,6 +97,7 @@ def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmscli
     assert second_run.text().count("begun") == released
 
 
+@pytest.mark.slow
 def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW_APP.format(seconds=60, concurrency=1))
     send(jmsclient, "tea")
@@ -108,6 +110,7 @@ def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLin
     assert "1 unfinished" in running.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["at once", "inside a long call"])
 def test_child_forked_by_a_handler_dies_on_sigterm(jmsclient: CommandLine, when: str) -> None:
     """A Python signal handler would not work in the child.
@@ -187,6 +190,7 @@ def test_first_signal_reports_read_ahead_messages_and_second_discards_them(jmscl
         assert message_id in running.text()
 
 
+@pytest.mark.slow
 def test_concurrency_option_overrides_the_module(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW_APP.format(seconds=1.0, concurrency=1))
     send(jmsclient, "tea", "--count", "3")

@@ -92,6 +92,7 @@ def test_log_format_that_has_no_effect_is_reported(jmsclient, setup):
     assert warning["level"] == "warning"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("emit", "logger"), [("logger.log(record)", ""), ("from loguru import logger; logger.log(record)", "shop")]
 )

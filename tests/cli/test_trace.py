@@ -54,6 +54,7 @@ def events_from(steps: list[dict[str, Any]], by: str) -> list[str]:
     return [step["what"] for step in steps if step["told_by"] == by]
 
 
+@pytest.mark.slow
 def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLine) -> None:
     (id_, _) = run_worker(jmsclient.folder, ("bad", None), ("tea", None))
     steps = trace(jmsclient, id_, *JOURNAL, *HISTORY, *URL)

@@ -248,6 +248,7 @@ def test_dropped_line_count_is_written_when_disk_has_space(
     assert '"kept"' in path.read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_events_of_forked_child_are_not_written(journal: Journal, path: Path) -> None:
     program = (

@@ -79,6 +79,7 @@ def sweepers() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if thread.name == "jmsclient-history-sweeper"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["closed", "forgotten"])
 def test_sweeper_stops_when_history_is_closed_or_collected(how: str) -> None:
     before = sweepers()  # sweepers of earlier tests, which may exit at any time

@@ -72,6 +72,7 @@ def test_scheduled_tasks_run_in_due_order() -> None:
     assert done == ["first", "second"]
 
 
+@pytest.mark.slow
 def test_call_after_stop_runs_on_calling_thread() -> None:
     background = BackgroundExecutor("ended")
     background.stop()

@@ -117,6 +117,7 @@ def test_session_close_requeues_delivered_messages_with_higher_count(
     assert remaining_messages() == [("a", 2), ("b", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("RA-14")
 def test_opening_and_closing_consumers_does_not_change_delivery_counts(
     url: str, put: Put, remaining_messages: RemainingMessages

@@ -115,6 +115,7 @@ def event_names() -> Iterator[list[str]]:
     unsubscribe()
 
 
+@pytest.mark.slow
 def test_flapping_connection_reconnects_with_growing_delays(
     backend: ScriptedBackend, connection: Connection, clock: SteppingClock, delays: list[float], event_names: list[str]
 ) -> None:

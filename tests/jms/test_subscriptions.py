@@ -293,6 +293,7 @@ def test_unsubscribe_needs_durable_subscriptions() -> None:
         own_connection.create_session().unsubscribe("all")
 
 
+@pytest.mark.slow
 def test_only_creating_connection_consumes_from_temporary_topic(session: Session, other: Connection) -> None:
     ticker = session.create_temporary_topic()
     consumer = session.create_consumer(ticker)

@@ -96,6 +96,7 @@ def test_message_acknowledge_is_ignored(session: Session, put: Put) -> None:
     assert texts(consumer, 1) == [("a", 2)]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("RA-3")
 def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", persistent=False)

@@ -91,6 +91,7 @@ def test_reused_id_has_the_outcome_of_the_first_message(shop, outcome, record):
     assert (message["first_message"], "first message" in message["text"], message["advice"]) == (outcome, True, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["park", "dead_letter"])
 def test_message_that_a_worker_set_aside_says_that_the_first_was_completed(open_shop, policy):
     shop = open_shop(in_doubt=policy, options=TriggerOptions(body_check=True))

@@ -81,6 +81,7 @@ def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: 
     wait_until(lambda: shop.booked == [onward])
 
 
+@pytest.mark.slow
 @pytest.mark.rule("OP-9")
 @pytest.mark.parametrize("journal", [True, False])
 def test_timeline_follows_dead_letter_from_send_to_retry(open_shop: Callable[..., Shop], journal: bool) -> None:

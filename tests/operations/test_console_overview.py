@@ -30,6 +30,7 @@ from tests.support.shop import TOKEN, Shop
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.slow
 @pytest.mark.rule("OP-10")
 def test_console_shows_and_controls_all_workers_of_a_history(shop: Shop) -> None:
     other = shop.start_worker(concurrency=3)
@@ -57,6 +58,7 @@ def test_unresponsive_worker_and_undelivered_action_are_reported(shop: Shop, mon
     assert shop.act("suspend", "book")["text"] == "book: suspended. Not applied everywhere: far:7: no response."
 
 
+@pytest.mark.slow
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
 def test_freeing_hung_handler_parks_its_message_and_runs_later_messages(open_shop: Callable[..., Shop]) -> None:
@@ -162,6 +164,7 @@ def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Sho
     shop.poll("now", lambda now: "connection refused" in now["history"]["error"])
 
 
+@pytest.mark.slow
 @pytest.mark.rule("OP-9")
 def test_console_leaves_debug_events_disabled_and_releases_store_when_worker_stops(tmp_path: Path) -> None:
     worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}")

@@ -121,12 +121,14 @@ def test_base64_key_may_be_among_the_waiting_messages(shop):
     assert any("messages that wait for book" in gap for gap in shop.get("find", q="OTU=")["gaps"])
 
 
+@pytest.mark.slow
 def test_another_services_dead_letter_on_its_own_queue_is_no_result(shop):
     add_dead_letter(shop, "billing", "billing.dead")
     shop.poll("message", lambda message: message["steps"], key="any:95")
     assert shop.get("find", q="95")["items"] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"trigger": "book", "worker": "billing"}, {"trigger": "bill"}], ids=["named", "unnamed"])
 def test_shared_journal_gives_only_this_services_steps(shop, tmp_path, fields):
     complete(shop)
@@ -137,6 +139,7 @@ def test_shared_journal_gives_only_this_services_steps(shop, tmp_path, fields):
     assert f'"worker": "{shop.name}"' in (tmp_path / "journal.jsonl").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_spaces_and_joiners_stay_text_and_are_found(shop):
     texts = {"name": "山田\u3000太郎", "price": "1\u202f234,50\xa0€", "word": "یک\u200cیک", "family": "👩\u200d👧"}
     shop.make_in_doubt("a\xa0b", **texts, note="订单4711已经发货了", attack="\u202e\x1b\u2028")

@@ -79,6 +79,7 @@ def test_page_shows_a_lookups_answer_and_offers_to_call_an_uncalled_step(open_sh
     assert choice.locator("b").all_inner_texts() == ["Call it", "Another step did its work"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("journal", [True, False])
 def test_timeline_has_the_steps(open_shop, journal):
     shop = open_shop(journal=journal)

@@ -180,6 +180,7 @@ def test_failed_member_of_a_batch_sends_nothing(jms):
     assert [message.body for message in jms.dead_letters] == ["2"]
 
 
+@pytest.mark.slow
 def test_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):
     broker.administration.create_queue("small", bytes_maximum=1)
     with database:

@@ -183,6 +183,7 @@ def test_session_that_hangs_while_opening_delays_others_only_briefly(url, client
         receive(client, "late")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "sqlite", pytest.param("redis", marks=pytest.mark.real)])
 def test_idle_triggers_have_one_thread_each_and_no_timers_or_outbox_queries(url, client, tmp_path, request, monkeypatch, kind):
     monkeypatch.setattr(relay, "POLL_INTERVAL", 0.01)

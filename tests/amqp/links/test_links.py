@@ -251,6 +251,7 @@ def test_presettling_is_not_requested_if_close_would_lose_messages(peer: Peer, c
     assert not peer.last.frames_of(ATTACH)[-1][3]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("IF-22")
 def test_every_settlement_has_an_outcome() -> None:
     """Only one call in the backend settles received deliveries, and it always passes a state."""
@@ -908,6 +909,7 @@ def test_silent_peer_is_detected_by_idle_timeout(peer: Peer, connect: Connect) -
     assert "idle timeout" in str(client.listener.losses[0])
 
 
+@pytest.mark.slow
 def test_heartbeats_are_sent_for_peer_idle_timeout(connect: Connect) -> None:
     with Peer(idle_timeout=400) as peer:
         client = connect(f"{peer.url}?idle_timeout=0")

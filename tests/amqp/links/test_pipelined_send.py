@@ -216,6 +216,7 @@ def test_messages_after_in_doubt_batch_are_not_sent_after_reconnect(peer: Peer, 
     assert confirmer.received[41:] == [b"body-after"]
 
 
+@pytest.mark.slow
 def test_credit_timeout_also_cancels_next_batch(peer: Peer, connection: jmsclient.Connection) -> None:
     confirmer = DelayedConfirmer(peer)
     peer.credit = 1 + BATCH_SIZE + 24

@@ -157,6 +157,7 @@ def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect,
         assert whole.endswith(b"\x53\x75\xb0" + len(body).to_bytes(4, "big") + body)
 
 
+@pytest.mark.slow
 def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: Connect) -> None:
     """The link has enough credit, but the socket is full. Messages that are unwritten at the deadline are never sent."""
     peer.credit = 1000

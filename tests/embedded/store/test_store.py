@@ -265,6 +265,7 @@ def test_hand_over_before_sigkill_counts_towards_redelivery_limit(connect: Conne
     assert rows(file) == [("q", 0)] * 3 + [("DLQ", 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("IF-11")
 def test_release_cancels_journaled_hand_over(connect: Connect, url: str) -> None:
     run_and_kill(
@@ -405,6 +406,7 @@ def limit_disk(store: Store | None, pages: int = 0) -> None:
     store._connection.execute(f"PRAGMA max_page_count = {used + pages}")
 
 
+@pytest.mark.slow
 def test_full_disk_fails_send_and_keeps_store_consistent(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("before")

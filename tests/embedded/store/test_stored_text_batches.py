@@ -110,6 +110,7 @@ class BatchQueueDriver:
         check_queue(self.queue, [self.owner])
 
 
+@pytest.mark.slow
 @settings(max_examples=tries(300))
 @given(st.data())
 def test_stored_text_batches_behave_like_individual_entries(data: st.DataObject) -> None:

@@ -158,6 +158,7 @@ def silent_server() -> Iterator[int]:
             connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-49")
 def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> None:
     with open_history(f"redis://:s3cret@127.0.0.1:{silent_server}/1?socket_timeout=60") as history:

@@ -118,6 +118,7 @@ def test_messages_commit_together_with_their_entries(shop):
     assert verbs(shop.backend) == [Verb.ACCEPT] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shop", ["sqlite"], indirect=True)
 def test_first_batch_is_full_if_its_first_message_arrives_during_an_iteration(shop, monkeypatch):
     def deliver_then_limit(throttle, *arguments, real=Throttle.limit_to_batches):

@@ -281,6 +281,7 @@ def test_non_sql_history_does_not_support_transactions() -> None:
         history.transaction(None)
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-49")
 def test_locked_sqlite_database_times_out_after_two_seconds(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"

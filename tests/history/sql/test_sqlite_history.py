@@ -200,6 +200,7 @@ def count_rows(path: Path) -> int:
 # -- Concurrent access ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-49")
 def test_locked_file_times_out_after_two_seconds(tmp_path: Path) -> None:
     with (
@@ -315,6 +316,7 @@ def test_opening_file_twice_keeps_writes_visible_to_other_processes(tmp_path: Pa
         assert in_another_process(path, f"print(history.claim({TRIGGER!r}, 'ours').claimed)") == "False"
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-38")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) -> None:

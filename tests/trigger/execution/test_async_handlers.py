@@ -246,6 +246,7 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
     assert [event.fields["id"] for event in events if event.name == "cancelled"] == ["1"]
 
 
+@pytest.mark.slow
 def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 0.1)
     started, may_finish = threading.Event(), threading.Event()

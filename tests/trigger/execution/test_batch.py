@@ -90,6 +90,7 @@ def test_duplicates_and_in_doubt_messages_are_excluded_from_batch(backend: Scrip
     history.close()
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-48")
 def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = switchable(open_history("memory:"))

@@ -23,6 +23,7 @@ def batch_worker(shop, size, **settings):
     return shop.worker("batch", batch=size, batch_wait=30, **settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2])
 def test_sends_parked_by_a_stop_are_later_sent_in_batch_order(shop, monkeypatch, workers):
     monkeypatch.setattr(parked, "POLL_LIMIT", 2)

@@ -157,6 +157,7 @@ def test_full_concurrency_is_available_after_another_thread_takes_over_the_pipel
     assert dispatcher.thread_names.count("dispatcher") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_leaked_threads")
 def test_pipeline_is_not_taken_over_during_a_group_of_fast_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "CHECK_INTERVAL", 0.4)
@@ -166,6 +167,7 @@ def test_pipeline_is_not_taken_over_during_a_group_of_fast_calls(monkeypatch: py
     assert dispatcher.taken_over == 0
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
 def test_each_call_runs_once_despite_random_slow_calls() -> None:

@@ -141,6 +141,7 @@ def test_liveness_fails_only_while_timed_out_jobs_hold_a_whole_pool(backend, ser
         pool.shutdown()
 
 
+@pytest.mark.slow
 @pytest.mark.rule("OP-1")
 @pytest.mark.parametrize("holder", ["resolver", "thread job"])
 def test_two_minutes_begin_when_the_last_place_is_held(backend, server, monkeypatch, holder):

@@ -205,7 +205,7 @@ def test_entry_stays_processing_after_an_in_doubt_commit_and_is_retrying_after_a
         assert entry is not None
         if state is State.PROCESSING:
             assert entry.state is state
-            assert worker.triggers[Q].pipeline.running_messages == 0
+            wait_until(lambda: worker.triggers[Q].pipeline.running_messages == 0)
         else:
             wait_until(lambda: history.lookup(Q, "1", source="uuid").state is state)  # type: ignore[union-attr]
     assert ran == [1]

@@ -19,6 +19,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 Q = "queue:///orders"
 
 
+@pytest.mark.slow
 @pytest.mark.rule("RA-13")
 # With a concurrency of 1 the handler runs inline and the watchdog releases the messages.
 @pytest.mark.parametrize("concurrency", [1, 2])

@@ -162,6 +162,7 @@ def test_failed_read_ahead_message_keeps_waiting_for_an_overdue_history_write(ba
     assert not {"completed_not_recorded", "taken_message_gone"} & {event.name for event in events}
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-50")
 def test_committed_message_is_recorded_when_history_recovers(
     history: DocumentHistory, events: list[Event], switchable: SwitchableFactory

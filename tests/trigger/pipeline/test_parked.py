@@ -259,6 +259,7 @@ def test_decided_message_whose_worker_died_is_parked_again_or_passed_to_the_reso
     assert ran == [4]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-34")
 def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
     proceed, ran = threading.Event(), list[str]()
@@ -282,6 +283,7 @@ def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, histor
     assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.ACCEPT]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-49")
 def test_decided_message_runs_after_history_recovers(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = open_history("memory:")

@@ -310,6 +310,7 @@ def test_lease_is_renewed_while_handler_runs(
     assert verbs(backend) == [Verb.ACCEPT]
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-49")
 def test_trigger_suspends_during_history_outage_and_resumes(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Callable[..., Any]

@@ -493,6 +493,7 @@ def test_stop_waits_until_the_doubt_is_dead_lettered(service):
     assert (len(service.waiting("errors")), service.waiting("orders")) == (1, [])
 
 
+@pytest.mark.slow
 def test_stop_during_an_outage_reports_the_unrecorded_doubt(service, caplog):
     def loses_history(delivery):
         service.history.is_down = True

@@ -189,6 +189,7 @@ def test_resolvers_duplicate_is_recorded_before_the_call_and_passes_the_audit(ba
     assert (report.findings, report.unfinished) == ([], 0)
 
 
+@pytest.mark.slow
 def test_call_during_an_outage_is_not_recorded_afterwards(backend, events, switchable):
     history = switchable(MemoryHistory())
     worker, _ = service(Worker(backend.url, history=history), resolver=lambda _: Status.DUPLICATE, history_unavailable="resolver")
@@ -269,6 +270,7 @@ def test_stop_answers_read_ahead_repeats_that_wait_for_the_first_run(backend, ev
     assert [reply.body() for reply in backend.waiting("answers")] == ["charged", "duplicate", "duplicate"]
 
 
+@pytest.mark.slow
 def test_disable_stores_no_duplicate_that_was_read_ahead(backend, events):
     disabled = threading.Event()
     with read_ahead_service(backend, history_after_first_request(), (2, 1), disabled.is_set, error_destination="DLQ") as worker:

@@ -194,6 +194,7 @@ def test_trigger_on_its_own_dead_letter_queue_needs_a_durable_history(history, q
         check_start(worker)
 
 
+@pytest.mark.slow
 def test_trigger_does_not_dead_letter_to_its_own_queue(with_manual_clock: WithManualClock, clock: ManualClock) -> None:
     """A copy to the same queue would loop forever, or be discarded as a Duplicate."""
     url = f"embedded:own-{secrets.token_hex(6)}"

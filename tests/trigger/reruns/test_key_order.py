@@ -310,6 +310,7 @@ def test_follower_that_has_run_does_not_expire(shipping, monkeypatch):
         shipping.until_finished(1)
 
 
+@pytest.mark.slow
 @needs_lua
 @pytest.mark.parametrize("was_delivered", [False, True], ids=["first delivery", "redelivery"])
 def test_follower_doubts_an_earlier_data_loss_only_if_it_may_have_run_before_it(shipping, was_delivered):

@@ -50,6 +50,7 @@ def test_failed_message_is_dead_lettered_and_completed_in_history(tmp_path: Path
     history.close()
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-67")
 def test_copy_of_running_message_waits_at_broker_then_counts_as_duplicate() -> None:
     history = open_history("memory:")

@@ -282,6 +282,7 @@ def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
 # -- failover to another broker product ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_delayed_release_is_not_used_after_failover_to_a_provider_that_does_not_support_it() -> None:
     """The trigger uses the capabilities of the current provider and not those of the first provider (TR-67)."""
     seen: list[str] = []

@@ -179,6 +179,7 @@ def test_serial_trigger_waits_for_pending_dead_letter(full_broker: TestBroker) -
         wait_until(lambda: trigger.counters["completed"] == 2)
 
 
+@pytest.mark.slow
 @pytest.mark.rule("TR-45")
 def test_paused_error_destination_delays_only_failed_messages() -> None:
     """The embedded broker refuses the send immediately. The trigger retries it after a delay and not in a busy loop."""
