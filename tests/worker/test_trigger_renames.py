@@ -132,7 +132,26 @@ def test_accepting_refuses_an_unknown_name(history, capsys):
     assert "does not know trigger 'typo'" in capsys.readouterr().err
 
 
-def test_config_reports_the_rename_in_a_sqlite_history(history, capsys):
+def test_queue_of_the_same_name_on_another_broker_is_no_rename(history, monkeypatch):
+    for region in ("north", "south", "north"):
+        monkeypatch.setenv("JMSCLIENT_URL", f"embedded:{region}")
+        handle_order(region)
+    with pytest.raises(ConfigurationError, match="Keep name='north'"):
+        start("west")
+
+
+def test_rename_is_refused_on_each_broker_that_the_old_name_has_used(history, monkeypatch):
+    for region in ("north", "south"):
+        monkeypatch.setenv("JMSCLIENT_URL", f"embedded:{region}")
+        handle_order("book")
+    for url in ("embedded:north", "embedded:south", "embedded:"):  # the last has no known address
+        monkeypatch.setenv("JMSCLIENT_URL", url)
+        with pytest.raises(ConfigurationError, match="Keep name='book'"):
+            start("enter")
+
+
+def test_config_reports_the_rename_in_a_sqlite_history(history, capsys, monkeypatch):
+    monkeypatch.setenv("JMSCLIENT_URL", "embedded:north")
     handle_order("book")
     Path("renamed_shop.py").write_text(
         f"from jmsclient import Worker\nworker = Worker(name='shop', history={HISTORY!r})\n"
@@ -140,3 +159,5 @@ def test_config_reports_the_rename_in_a_sqlite_history(history, capsys):
     )
     assert main(["config", "renamed_shop:worker"]) != 0
     assert "Keep name='book'" in capsys.readouterr().err
+    monkeypatch.setenv("JMSCLIENT_URL", "embedded:south")
+    assert main(["config", "renamed_shop:worker"]) == 0
