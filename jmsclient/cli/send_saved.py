@@ -17,6 +17,7 @@ from jmsclient.jms.sending.sender_cache import SenderCache
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
+from jmsclient.transport.brokers.copy_routes import copy_route
 from jmsclient.transport.brokers.origin import unproven_properties
 
 
@@ -47,7 +48,7 @@ def send_saved(path: str, url: str, destination: Destination, reply_to: str | No
 def _open_sender(url: str, target: Destination, warn_once: Callable[[str], None]) -> Iterator[BatchSender[PlainContent]]:
     with open_connection(url, "send", create=True) as connection, copy_sender(connection, warn_once) as send:
         connection.capabilities.check_destination(target)
-        yield partial(send, target)
+        yield partial(send, copy_route(target, connection.capabilities))
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import jpype
 import pytest
 
 from jmsclient import InvalidDestinationError, Queue, Topic
+from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.brokers.artemis_queues import QueueDefinition
 from jmsclient_jvm import client_log
 from jmsclient_jvm.profiles.base import Profile
@@ -46,6 +47,7 @@ def test_sender_to_a_subscription_is_refused(monkeypatch):
 )
 def test_requeue_goes_to_a_subscription_unless_it_is_known_to_be_discarded(address, selector, refusal):
     transport = JvmTransport.__new__(JvmTransport)
+    transport.capabilities = DEFAULT_CAPABILITIES
     transport.context, transport._inspect = Mock(), lambda *_: QueueDefinition(address, is_subscription=True, selector=selector)
     if refusal is None:
         assert transport.check_queue(Queue("a::q"), [line("rate")], None) == Topic("a::q")
@@ -57,6 +59,7 @@ def test_requeue_goes_to_a_subscription_unless_it_is_known_to_be_discarded(addre
 def test_without_the_check_of_addresses_a_queue_of_another_address_is_reached():
     profile, transport = Profile(), JvmTransport.__new__(JvmTransport)
     transport.context = Mock()
+    transport.capabilities = DEFAULT_CAPABILITIES
     profile.check_addresses = transport.context.settings.check_addresses = False
     profile.listed_queue = transport._inspect = lambda *_: QueueDefinition("b", is_subscription=False, selector=None)
     profile.check_qualified_queue(None, None, Queue("a::q"))
