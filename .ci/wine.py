@@ -62,7 +62,8 @@ def install() -> None:
     if not stamp.exists() or stamp.read_text().splitlines() != wanted:
         run(*pip, *wanted)
         stamp.write_text("\n".join(wanted))
-    run(*pip, "--no-deps", ".", "watchfiles==0.21.0")  # later builds need bcryptprimitives.dll, which Wine 8 lacks
+    # Later builds need bcryptprimitives.dll, which Wine 8 lacks.
+    run(*pip, "--no-deps", ".", "watchfiles==0.21.0", "hypothesis==6.112.0")
 
 
 def create_prefix(log: Path) -> None:
