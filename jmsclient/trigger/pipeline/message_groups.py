@@ -49,6 +49,8 @@ class MessageGroups:
         """The properties of which the first to appear becomes the lane's order key. Until then, the lane pays for no ordering."""
         self.may_overlap = wants_order and is_concurrent and not needs_key and (declaration.order_key or order_property) != GROUP_ID
         """Whether `check_overlap` has to be called."""
+        if declaration.order_key not in (None, GROUP_ID, order_property):  # a message outside every group needs no order
+            in_flight.share_key_until(lane_group.has_found_order_key)
 
     def starts_order(self, arrivals: Sequence[Arrival]) -> bool:
         """Make an awaited property the lane's order key if one of these messages has it, and return whether that was the case."""
@@ -69,7 +71,7 @@ class MessageGroups:
         """Warn once if this message has a group whose messages may run at the same time."""
         if (group := _group_of(arrival)) is None:
             return
-        if (key := self._in_flight.key_of(arrival)) is not None and self._keys.setdefault(group, key) == key:
+        if (key := self._in_flight.own_key_of(arrival)) is not None and self._keys.setdefault(group, key) == key:
             return
         self.may_overlap = False
         if self._warning.acquire(blocking=False):

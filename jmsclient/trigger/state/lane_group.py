@@ -156,6 +156,7 @@ class LaneGroup:
     monitor_gave_up: threading.Event = field(default_factory=threading.Event)
     """Set while the monitor has used up its `monitor_tries` for the current suspension."""
     paused_counts: dict[str | None, int] = field(default_factory=dict)
+    has_found_order_key: threading.Event = field(default_factory=threading.Event)
     overlap_warning: threading.Lock = field(default_factory=threading.Lock)
     """The lane that warns of overlapping message groups acquires this lock and keeps it, so that the trigger warns once."""
     log_throttle: LogThrottle = field(default_factory=LogThrottle)

@@ -341,18 +341,50 @@ def test_messages_released_at_hold_limit_keep_their_order(
 
 
 @pytest.mark.rule("TR-71")
-def test_messages_without_a_key_run_unordered_and_cause_one_warning(
+def test_messages_without_a_key_run_unordered_once_a_message_has_had_one(
     backend: ScriptedBackend, ran: KeyOrderRecorder, events: list[Event]
 ) -> None:
     ran.gates = {"-0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=2, order_by="customer")(ran)
     with worker:
-        backend.deliver(Q, [order("-0"), order("-1"), order("-2")])
-        wait_until(lambda: ran.done == ["-1", "-2"])
+        backend.deliver(Q, [order("a0"), order("-0"), order("-1"), order("-2")])
+        wait_until(lambda: sorted(ran.done) == ["-1", "-2", "a0"])
         ran.gates["-0"].set()
     warnings = [event.name for event in events if event.fields.get("order_by") == "customer"]
     assert warnings == ["order_within_worker", "no_order_key"]
+
+
+@pytest.mark.rule("TR-71")
+@pytest.mark.parametrize("order_by", ["costumer", "body.customer", lambda _: 1 / 0], ids=["property", "expression", "function"])
+def test_messages_keep_their_order_while_no_message_has_had_the_key(
+    backend: ScriptedBackend, events: list[Event], order_by: object
+) -> None:
+    done, failures = [], [TransientError()]
+
+    def book(message: Message) -> None:
+        if message.text == "a0" and failures:
+            raise failures.pop()
+        done.append(message.text)
+
+    worker = Worker(backend.url, history="memory:")
+    worker.trigger(Q, concurrency=3, order_by=order_by, retry=Retry(1, first=0.05))(book)
+    with worker:
+        backend.deliver(Q, [order("a0"), order("a1"), order("a2")])
+        wait_until(lambda: len(done) == 3)
+    assert done == ["a0", "a1", "a2"]
+    assert ["one at a time" in event.text for event in events if event.name == "no_order_key"] == [True]
+
+
+@pytest.mark.rule("TR-71")
+def test_messages_outside_every_group_share_no_key(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
+    ran.gates = {"-0": threading.Event()}
+    worker = Worker(backend.url, history="memory:")
+    worker.trigger(Q, concurrency=2, order_by=True)(ran)
+    with worker:
+        backend.deliver(Q, [order("-0"), order("-1")])
+        wait_until(lambda: ran.done == ["-1"])
+        ran.gates["-0"].set()
 
 
 @pytest.mark.rule("TR-62")
