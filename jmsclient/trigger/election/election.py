@@ -93,7 +93,10 @@ class Election:
             client.read()
         status = self._source.describe(deadline)
         consumers = self._source.rivals(status)
-        may_lead = client.outage is None and may_start_active(client.watch, consumers, has_exited=client.has_holder_exited)
+        client.heeds_groups = status is None or self._group_property(status) is not None
+        may_lead = client.outage is None and may_start_active(
+            client.watch, consumers, has_exited=client.has_holder_exited, is_count_doubtful=self._source.is_count_doubtful
+        )
         is_trial = not may_lead and status is not None and status.needs_consumers is False
         consumer = self.gate.open_consumer(deadline, is_trial=is_trial)
         status = status or self._source.describe(deadline) or SourceStatus(needs_consumers=None)  # the consumer has created it
@@ -102,10 +105,14 @@ class Election:
         keeps_consumer = status.needs_consumers is None
         name = self._declaration.name
         self._candidate.calls.elections.add(name)
-        self.workload.group_property = group_property(self._transport.capabilities.order_property, keeps_groups=status.keeps_groups)
+        self.workload.group_property = self._group_property(status)
+        client.heeds_groups = self.workload.group_property is not None
         self.replica = Replica(name, client, self.gate, self._source, self.workload, self._clock, keeps_consumer=keeps_consumer)
         self.replica.begin(consumers, may_lead=may_lead)
         return self.gate
+
+    def _group_property(self, status: SourceStatus) -> str | None:
+        return group_property(self._transport.capabilities.order_property, keeps_groups=status.keeps_groups)
 
     def _is_possible(self, status: SourceStatus, deadline: float | None) -> bool:
         """Return whether the source needs and allows an election, and set `obstacle` if it only needs one."""
@@ -120,7 +127,9 @@ class Election:
         candidate = self._candidate
         spec = self._spec
         scope = (self._declaration.name, self._servers(), self._broker_name, spec.destination.address, spec.name, spec.selector)
-        return LeaseClient(lease_id(*scope), candidate.owner, candidate.calls, self._clock)
+        client = LeaseClient(lease_id(*scope), candidate.owner, candidate.calls, self._clock)
+        client.heeds_groups = self.workload.group_property is not None
+        return client
 
     def _servers(self) -> list[str]:
         urls = self._candidate.urls

@@ -23,8 +23,13 @@ def broker_keeps_order(declaration: Declaration, order_property: str | None, *, 
 
 
 def group_property(order_property: str | None, *, keeps_groups: bool) -> str | None:
-    """Return the property by which the broker gives messages to one consumer, or None. See `Capabilities.order_property`."""
-    return order_property or (GROUP_ID if keeps_groups else None)
+    """Return the property by which the broker gives messages to one consumer, or None. See `Capabilities.order_property`.
+
+    Groups count only with `keeps_groups`, because a broker or a queue may move them to another consumer.
+    """
+    if order_property not in (None, GROUP_ID):
+        return order_property
+    return GROUP_ID if keeps_groups else None
 
 
 def settings_obstacle(declaration: Declaration) -> str | None:

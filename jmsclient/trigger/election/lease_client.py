@@ -21,14 +21,24 @@ class LeaseClient:
 
     def __init__(self, id: str, owner: str, calls: LeaseCalls, clock: Clock) -> None:  # noqa: A002
         self.id = id
-        self.watch = Watch()
+        self.heeds_groups = False
+        """Whether the broker keeps groups. Otherwise `has_groups` is ignored, because 0.18.0 also sets it on Classic."""
         self.outage: Standstill | None = None
         """The period for which calls have failed."""
         self._owner = owner
         self._token = new_token()
         self._calls = calls
         self._clock = clock
+        self._watch = Watch()
         self._version: str | None = None
+
+    @property
+    def watch(self) -> Watch:
+        """This replica's knowledge of the lease."""
+        watch = self._watch
+        if watch.lease is not None and watch.lease.has_groups and not self.heeds_groups:
+            return replace(watch, lease=replace(watch.lease, has_groups=False))
+        return watch
 
     @property
     def held(self) -> Lease | None:
@@ -74,10 +84,10 @@ class LeaseClient:
         try:
             stored = call()
         except HistoryUnavailableError as error:
-            self.watch = after_outage(self.watch)
+            self._watch = after_outage(self._watch)
             self.outage = self.outage or Standstill(self._clock, str(error))
             raise
         self.outage = None
-        self.watch = after_read(self.watch, stored, self._clock.monotonic())
+        self._watch = after_read(self._watch, stored, self._clock.monotonic())
         self._version = None if stored is None else stored.version
         return stored

@@ -9,6 +9,7 @@ from jmsclient.destination import display_name
 from jmsclient.events import emit
 from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.election.eligibility import group_property
 
 Role = Literal["active", "standby", "shared"]
 """A replica holds the lease, takes no messages, or consumes beside the holder."""
@@ -33,7 +34,7 @@ def log_blocked(trigger: str, error: Exception) -> None:
     emit("trigger", "replica_blocked", text, level=logging.WARNING, trigger=trigger)
 
 
-def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: str | None, *, reads_ahead: bool) -> None:
+def log_order_scope(declaration: Declaration, obstacle: str | None, order_property: str | None, *, reads_ahead: bool) -> None:
     """Log how far the order of a trigger without an election holds. Warn if `obstacle` has prevented one."""
     order_by = declaration.order_key
     if order_by is None and obstacle is None:
@@ -42,7 +43,7 @@ def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: 
         subject = "its messages"
     else:
         subject = f"messages with the same {'order_by key' if order_by.endswith('()') else repr(order_by)}"
-    scope = "; other workers may run them concurrently" if reads_ahead else _scope(order_by, broker_key)
+    scope = "; other workers may run them concurrently" if reads_ahead else _scope(order_by, order_property)
     text = f"trigger {display_name(declaration.name)!r} keeps {subject} in order within this worker{scope}"
     if obstacle is not None:
         way_out = "remove ordered=True" if order_by is None else "set ordered=False"  # False would end a serial trigger's order
@@ -51,16 +52,17 @@ def log_order_scope(declaration: Declaration, obstacle: str | None, broker_key: 
     emit("trigger", "order_within_worker", text, level=level, trigger=declaration.name, order_by=order_by)
 
 
-def _scope(order_by: str | None, broker_key: str | None) -> str:
+def _scope(order_by: str | None, order_property: str | None) -> str:
     """Describe the order across workers. Brokers keep it only in a group, or on a queue with one active consumer.
 
     An AMQP client cannot detect such a queue, so the text names it as an exception.
     """
+    broker_key = group_property(order_property, keeps_groups=False)
     if order_by is not None and order_by == broker_key:
         return ", and the broker keeps their order across workers"
     scope = "; other workers may run them concurrently, unless the queue is exclusive or has a single active consumer"
     if order_by == GROUP_ID:
-        return f"{scope}, or the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"
+        return f"{scope}, or the broker gives each group to one consumer, as Artemis does by default"
     if broker_key is not None:
         return f"{scope}, or they have the same {broker_key}"
     return f"{scope}, or they have the same {GROUP_ID} and the broker gives each group to one consumer"

@@ -23,16 +23,27 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated"),
 ]
 
-PURGING = """<address-setting match="purging.#"><default-purge-on-no-consumers>true</default-purge-on-no-consumers>
- <default-address-routing-type>ANYCAST</default-address-routing-type></address-setting>"""
+ADDRESS_SETTINGS = """<address-setting match="purging.#"><default-purge-on-no-consumers>true</default-purge-on-no-consumers>
+ <default-address-routing-type>ANYCAST</default-address-routing-type></address-setting>
+ <address-setting match="rebalancing.#"><default-group-rebalance>true</default-group-rebalance></address-setting>
+ <address-setting match="pausing.#"><default-group-rebalance>true</default-group-rebalance>
+ <default-group-rebalance-pause-dispatch>true</default-group-rebalance-pause-dispatch></address-setting>
+ <address-setting match="ungrouped.#"><default-group-buckets>0</default-group-buckets></address-setting>"""
+ROLES_WITH_GROUPS = {
+    "": [None, None],
+    "pausing.": [None, None],
+    "rebalancing.": ["active", "standby"],
+    "ungrouped.": ["active", "standby"],
+}
+"""The roles of two replicas that order by group, by the prefix of their Artemis queue."""
 
 
 class Purging:
-    """Makes an Artemis's queues under `purging.` lose their messages when their last consumer closes."""
+    """Makes an Artemis's queues under `purging.` lose their messages when their last consumer closes, and sets groups."""
 
     def prepare(self):
         super().prepare()
-        self.edit_settings({"</address-settings>": f"{PURGING}</address-settings>"})
+        self.edit_settings({"</address-settings>": f"{ADDRESS_SETTINGS}</address-settings>"})
 
 
 class PurgingArtemis(Purging, ArtemisCore):
@@ -59,7 +70,7 @@ class Replicas(ExitStack):
     def start(self, url, source, **settings):
         worker = Worker(url, history=self._history)
 
-        @worker.trigger(source, name="book", order_by="customer", concurrency=2, prefetch=2, **settings)
+        @worker.trigger(source, concurrency=2, prefetch=2, **{"name": "book", "order_by": "customer", **settings})
         def book(order: str):
             self.runs.append(int(order))
             self.may_run.wait(TIMEOUT)
@@ -108,6 +119,17 @@ def test_hand_over_does_not_purge_a_queue_that_the_user_may_not_inspect(purging_
     assert [replicas.start(url, queue).role for _ in range(2)] == ["active", "standby"]
     replicas.assert_stop_loses_nothing(url, queue)
     assert replicas.runs == list(range(20))
+
+
+@pytest.mark.parametrize("prefix", ROLES_WITH_GROUPS)
+def test_artemis_queue_gets_an_election_unless_it_keeps_its_groups(purging_artemis, replicas, prefix):
+    url, queue = purging_artemis.administrator_url, new_name(prefix)
+    assert [replicas.start(url, queue, order_by=True).role for _ in range(2)] == ROLES_WITH_GROUPS[prefix]
+
+
+def test_classic_gets_an_election_despite_groups(classic_url, replicas):
+    queue = new_name()
+    assert [replicas.start(classic_url, queue, order_by=True).role for _ in range(2)] == ["active", "standby"]
 
 
 def test_user_who_can_neither_count_nor_browse_gets_no_election(artemis, replicas, caplog):
@@ -183,10 +205,10 @@ from tests.support.waiting import wait_until
 
 runs, failing, pace = [], {"first"}, {}
 
-def start(name, queue=QUEUE):
+def start(name, queue=QUEUE, order_by="customer"):
     worker = Worker(URL, history="sqlite:history.db")
 
-    @worker.trigger(queue, name="book", order_by="customer", concurrency=4, on_retry_failure="suspend")
+    @worker.trigger(queue, name="book", order_by=order_by, concurrency=4, on_retry_failure="suspend")
     def book(order: str):
         if name in failing:
             raise TransientError("503")
@@ -228,6 +250,13 @@ assert (first.role, second.role) == (None, None)
 send(range(20), "purging." + QUEUE)
 old.stop()
 wait_until(lambda: len(runs) == 20, message=lambda: runs)
+""",
+    "queue_gets_an_election_unless_it_keeps_its_groups": f"""
+for prefix, roles in {ROLES_WITH_GROUPS}.items():
+    started = [start(name, prefix + QUEUE, order_by=True) for name in ("first", "second")]
+    assert [trigger.role for _, trigger in started] == roles, prefix
+    for worker, _ in started:
+        worker.stop()
 """,
     "groups_let_all_replicas_consume": """
 failing.clear()

@@ -419,6 +419,30 @@ def test_replicas_keep_sharing_the_groups_after_a_hand_over(deployment, monkeypa
     assert successor.client.held.has_groups
 
 
+@pytest.mark.slow
+def test_standby_ignores_the_groups_of_a_lease_if_its_broker_does_not_keep_them(deployment, monkeypatch):
+    with pytest.MonkeyPatch.context() as patch:
+        describe_sources(patch, keeps_groups=True)
+        first = deployment.start("a")
+    deployment.send(range(10), JMSXGroupID="Ada")
+    deployment.run_until(lambda: replica_of(first).client.held.has_groups)
+    second = deployment.start("b")
+    deployment.run_for(3)
+    assert second.role == "standby"
+    deployment.workers["a"].stop()
+    deployment.run_until(lambda: second.role == "active")
+    assert not replica_of(second).client._watch.lease.has_groups
+
+
+@pytest.mark.slow
+def test_count_of_a_queue_that_may_not_have_answered_does_not_end_the_election(deployment, monkeypatch):
+    first, second = (deployment.start(name) for name in "ab")
+    describe_sources(monkeypatch, consumers=0, is_count_doubtful=True)
+    third = deployment.start("c")
+    deployment.run_for(12)
+    assert (first.role, second.role, third.role) == ("active", "standby", "standby")
+
+
 def test_groups_that_the_broker_keeps_need_no_election(deployment, monkeypatch):
     describe_sources(monkeypatch, keeps_groups=True)
     assert deployment.start("a", order_by=True).role is None

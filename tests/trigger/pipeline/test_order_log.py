@@ -20,9 +20,10 @@ def book(order: str):
     ("order_property", "order_by", "ending"),
     [
         (None, "customer", f"{UNLESS} they have the same JMSXGroupID and the broker gives each group to one consumer"),
-        (None, True, f"{UNLESS} the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do"),
-        ("JMSXGroupID", "customer", f"{UNLESS} they have the same JMSXGroupID"),
-        ("JMSXGroupID", True, "the broker keeps their order across workers"),
+        (None, True, f"{UNLESS} the broker gives each group to one consumer, as Artemis does by default"),
+        ("JMSXGroupID", True, f"{UNLESS} the broker gives each group to one consumer, as Artemis does by default"),
+        ("JMS_BEA_UnitOfOrder", "customer", f"{UNLESS} they have the same JMS_BEA_UnitOfOrder"),
+        ("JMS_BEA_UnitOfOrder", "JMS_BEA_UnitOfOrder", "the broker keeps their order across workers"),
     ],
 )
 def test_log_names_the_order_across_workers(caplog, order_property, order_by, ending):
