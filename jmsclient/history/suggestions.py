@@ -13,14 +13,16 @@ from jmsclient.system.shell import command_line, quote_argument
 from jmsclient.urls.redaction import HIDDEN, redact
 
 
-def entry_command(words: str, history: DocumentHistory, trigger: str, entry_id: str | None = None) -> str:
+def entry_command(
+    words: str, history: DocumentHistory, trigger: str, entry_id: str | None = None, *, namespace: str | None = None
+) -> str:
     """Return a command about a trigger or one of its entries, in backticks, followed by what it still needs, if anything.
 
-    The id is quoted for the shell, because any sender can choose it.
+    The id is quoted for the shell, because any sender can choose it. `namespace` replaces the history's own.
     """
     url, note = _url_argument(history.display_url)
     arguments = ["--trigger", quote_argument(display_name(trigger), "TRIGGER")]
-    arguments += ["--namespace", quote_argument(history.namespace, "NAMESPACE"), *(("--history", url) if url else ())]
+    arguments += ["--namespace", quote_argument(namespace or history.namespace, "NAMESPACE"), *(("--history", url) if url else ())]
     if entry_id is not None:
         quoted_id = quote_argument(printable(entry_id), "ID")  # commands accept the escaped form of an id
         arguments = [*arguments, "--", quoted_id] if entry_id.startswith("-") else [quoted_id, *arguments]

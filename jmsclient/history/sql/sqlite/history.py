@@ -10,6 +10,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from jmsclient.clock import SYSTEM_CLOCK, Duration, to_seconds
 from jmsclient.history.commands import Command, Complete, Entry, Park, Replace, Reply
 from jmsclient.history.contract import OPERATION_TIMEOUT
 from jmsclient.history.entries import StoredEntry, apply, is_cautious
+from jmsclient.history.namespace_view import NamespaceView
 from jmsclient.history.paging import PagedHistory, ParkingClock
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.size import HistorySize
@@ -63,10 +65,8 @@ class SqliteHistory(PagedHistory):
         # Resolve symbolic links, because SQLite keeps its write-ahead log next to the real file.
         self._file = file = SqliteConnection(Path(os.path.realpath(path)), clock or BootClock(), to_seconds(operation_timeout))
         self.display_url = f"sqlite:{file.path}"
-        writing = partial(_lend_driver, file.transaction)
-        reading = partial(_lend_driver, file.locked)
-        self.notices = SqlNoticeBoard(namespace, writing=writing, reading=reading, now=lambda _: file.now())
-        self.outbox: SqlOutbox = SqlOutbox(namespace, writing=writing, reading=reading, now=lambda _: file.now())
+        self.outbox: SqlOutbox
+        self.notices, self.outbox = self._notices_and_outbox(namespace)
         self._parked_index = SqlParkedIndex(namespace, "", partial(_lend_driver, file.reading), lambda _: file.now())
         self._parking_clock = ParkingClock()
         self._sweeper = Sweeper(SYSTEM_CLOCK, self.purge_expired)
@@ -118,6 +118,20 @@ class SqliteHistory(PagedHistory):
     def namespaces(self) -> dict[str, set[str]]:
         with self._file.reading() as connection:
             return list_namespaces("entries", self._file.now(), lambda sql, values: connection.execute(sql, values).fetchall())
+
+    def view(self, namespace: str | None = None) -> NamespaceView:
+        view = super().view(namespace)
+        if view.name == self.namespace:
+            return view
+        notices, outbox = self._notices_and_outbox(view.name)
+        return replace(view, notices=notices, outbox=outbox)
+
+    def _notices_and_outbox(self, namespace: str) -> tuple[SqlNoticeBoard, SqlOutbox]:
+        file = self._file
+        writing = partial(_lend_driver, file.transaction)
+        reading = partial(_lend_driver, file.locked)
+        notices = SqlNoticeBoard(namespace, writing=writing, reading=reading, now=lambda _: file.now())
+        return notices, SqlOutbox(namespace, writing=writing, reading=reading, now=lambda _: file.now())
 
     def statistics(self) -> dict[str, int]:
         with self._file.reading() as connection:
