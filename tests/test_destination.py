@@ -102,7 +102,9 @@ def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
         ("queue:Q", "write it as queue:///NAME"),
         ("kafka:///Q", "expected queue:///NAME"),
         ("queue:///Q?colour=red", "unknown property 'colour'"),
+        ("queue:///Q?targetClent=1", "on IBM MQ also targetClient, .*replyToStyle"),
         ("queue:///Q?", "unknown property ''"),
+        ("queue:///Q?&", "unknown property ''"),
         ("queue:///Q?readAheadAllowed", "has no value"),
         ("queue:///Q?readAheadAllowed=", "has no value"),
         ("queue:///Q?readAheadAllowed=YES&raald=NO", "given twice"),
@@ -114,6 +116,13 @@ def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
 def test_malformed_destination_error_explains_the_problem(text: str, error_text: str) -> None:
     with pytest.raises(InvalidDestinationError, match=error_text):
         parse_destination(text)
+
+
+@pytest.mark.parametrize(
+    "query", ["targetClient=1&&replyToStyle=1", "targetClient=1&replyToStyle=1&", "&targetClient=1&replyToStyle=1"]
+)
+def test_empty_option_is_skipped(query: str) -> None:
+    assert parse_destination(f"queue:///Q?{query}") == Queue("Q", properties={"targetClient": 1, "replyToStyle": 1})
 
 
 @pytest.mark.parametrize("value", [None, 7, b"Q", ["Q"]], ids=repr)

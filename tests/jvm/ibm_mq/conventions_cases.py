@@ -61,6 +61,7 @@ def test_topics_that_differ_in_their_first_level_stay_apart(session):
         "queue:///Q?priority=3&expiry=500&failIfQuiesce=0&alternateUserId=u",
         "queue:///Q?mdReadEnabled=true&mdWriteEnabled=true&mdMessageContext=1&messageBody=1",
         "queue://QM2/Q?receiveConversion=2&receiveCCSID=500&CCSID=37&encoding=546&targetClient=1",
+        "queue:///Q?targetClient=1&&replyToStyle=1&unmappableAction=IGNORE&description=orders&",
         "topic://a/b?wildcardFormat=1&brokerVersion=1&brokerDurSubQueue=SYSTEM.JMS.D.A&brokerCCDurSubQueue=SYSTEM.JMS.D.CC.A",
     ],
 )
