@@ -95,6 +95,8 @@ def test_connects_with_channel_definition_table(server, tmp_path):
     file = tmp_path / "my ccdt.json"
     file.write_text(json.dumps({"channel": [{"name": "DEV.APP", "type": "clientConnection", "clientConnection": client}]}))
     assert_reaches(f"ibmmq://app:s3cret@/QM1?ccdt={file}", server)
+    with pytest.raises(ConfigurationError, match=r"2278 .* give the URL a queueManager"):
+        connect(f"ibmmq://app:s3cret@/QM2?ccdt={file}&set.connectionNameList=127.0.0.1({server.port})")
 
 
 def test_connects_with_jndi_bindings_file(server, tmp_path):
