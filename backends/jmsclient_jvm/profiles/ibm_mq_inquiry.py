@@ -32,10 +32,12 @@ class Inquirer:
     An inquiry usually has a connection of its own, so that it occupies no conversation for long. But each dead host in a list or a
     channel table costs the connect timeout. So the result of a slow search, a connection or a failure, serves later inquiries too.
     `manager_name` replaces the factory's name of the queue manager, which may be blank or name a group.
+    With `is_periodic`, the inquiries recur every few seconds, so each connection is kept.
     """
 
-    def __init__(self, manager_name: str | None = None) -> None:
+    def __init__(self, manager_name: str | None = None, *, is_periodic: bool = False) -> None:
         self._manager_name = manager_name
+        self._is_periodic = is_periodic
         self._lock = threading.Lock()  # held during an inquiry, so that the others wait for the result of its search
         self._manager: Any = None
         self._keeps_manager = False
@@ -78,7 +80,8 @@ class Inquirer:
         has_alternatives = len(addresses) > 1 or factory.getCCDTURL() is not None
         start = clock.monotonic()
         self._manager = _connect_to_first(addresses)
-        self._keeps_manager = is_slow = has_alternatives and clock.monotonic() - start >= SLOW_SEARCH
+        is_slow = has_alternatives and clock.monotonic() - start >= SLOW_SEARCH
+        self._keeps_manager = is_slow or self._is_periodic
         if is_slow and self._manager is None:
             self._search_after = clock.monotonic() + FAILED_SEARCH_TTL
 

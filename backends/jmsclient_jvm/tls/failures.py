@@ -10,6 +10,7 @@ import jpype
 
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError
 from jmsclient_jvm.errors import causes, without_secrets
+from jmsclient_jvm.tls.peer_name import WRONG_SUBJECT
 from jmsclient_jvm.tls.settings import TlsSettings
 
 HANDSHAKE_MILLISECONDS = 3000
@@ -37,6 +38,8 @@ def tls_problem(exception: Any, settings: TlsSettings | None) -> str | None:
         return "Java has disabled this cipher or protocol; choose another (SSLCIPH on IBM MQ), or edit jdk.tls.disabledAlgorithms"
     if _WRONG_HOST.search(text):
         return "the broker's certificate is for another host name; connect with a name or address that the certificate lists"
+    if WRONG_SUBJECT in text:
+        return "the broker's certificate has another subject; set peer_name to the subject of the queue manager's certificate"
     if has("CertificateException"):
         return "the broker's certificate is not signed by a trusted CA; give the CA with ca_file=FILE or javax.net.ssl.trustStore"
     if alert := _CLIENT_CERTIFICATE_ALERT.search(text):

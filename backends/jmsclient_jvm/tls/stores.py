@@ -12,6 +12,7 @@ from typing import Any
 import jpype
 
 from jmsclient.errors import ConfigurationError
+from jmsclient_jvm.tls.peer_name import requiring_subject
 from jmsclient_jvm.tls.settings import TlsSettings
 
 STORE_TYPE = "PKCS12"
@@ -31,15 +32,17 @@ class KeyStores:
         self.keys = None if settings.cert_file is None else _key_store(settings.cert_file, settings, self._java_password())
 
     def managers(self) -> tuple[Any, Any]:
-        """Return the key managers and the trust managers. None selects Java's default."""
+        """Return the key managers and the trust managers.
+
+        Without `cert_file`, the key managers are None, and the client sends no certificate, even from `javax.net.ssl.keyStore`.
+        Without `ca_file`, the trust managers use Java's own store.
+        """
         ssl = jpype.JPackage("javax.net.ssl")
         trust = ssl.TrustManagerFactory.getInstance(ssl.TrustManagerFactory.getDefaultAlgorithm())
         trust.init(jpype.JClass("java.security.KeyStore") @ self.trust)
         if self.keys is None:
             return None, trust.getTrustManagers()
-        keys = ssl.KeyManagerFactory.getInstance(ssl.KeyManagerFactory.getDefaultAlgorithm())
-        keys.init(self.keys, self._java_password())
-        return keys.getKeyManagers(), trust.getTrustManagers()
+        return _key_managers(self.keys, self._java_password()), trust.getTrustManagers()
 
     def socket_factory(self, hosts: Sequence[str] | None) -> Any:
         """Return an SSLSocketFactory. Without any file, it uses the `javax.net.ssl` system properties.
@@ -55,6 +58,15 @@ class KeyStores:
         sockets = context.getSocketFactory()
         return sockets if hosts is None else jpype.JClass("jmsclient.VerifyingSocketFactory")(sockets, hosts)
 
+    def subject_socket_factory(self, peer_name: str) -> Any:
+        """Return an SSLSocketFactory like `socket_factory`, whose sockets verify the certificate's subject instead of its host."""
+        keys, trust = self.managers()
+        if self.trust is None and self.keys is None:
+            keys = _system_key_managers()
+        context = jpype.JClass("javax.net.ssl.SSLContext").getInstance("TLS")
+        context.init(keys, [requiring_subject(trust[0], peer_name)], None)
+        return context.getSocketFactory()
+
     def encoded(self, store: Any) -> bytes:
         """Return one of the stores as the contents of a file, encrypted with `password`."""
         output = jpype.JClass("java.io.ByteArrayOutputStream")()
@@ -63,6 +75,30 @@ class KeyStores:
 
     def _java_password(self) -> Any:
         return jpype.JString(self.password).toCharArray()
+
+
+def _key_managers(store: Any, password: Any) -> Any:
+    factory_class = jpype.JClass("javax.net.ssl.KeyManagerFactory")
+    factory = factory_class.getInstance(factory_class.getDefaultAlgorithm())
+    factory.init(store, password)
+    return factory.getKeyManagers()
+
+
+def _system_key_managers() -> Any:
+    """Return the managers for `javax.net.ssl.keyStore`, or None. Java does not reveal those of its default context."""
+    system, store_class = jpype.JClass("java.lang.System"), jpype.JClass("java.security.KeyStore")
+    path, kind, secret = (str(system.getProperty(f"javax.net.ssl.keyStore{name}", "")) for name in ("", "Type", "Password"))
+    if not path:
+        return None
+    password = jpype.JString(secret).toCharArray() if secret else None
+    is_device = path == "NONE"
+    stream = None if is_device else jpype.JClass("java.io.ByteArrayInputStream")(_read("javax.net.ssl.keyStore", path))
+    try:
+        store = store_class.getInstance(kind or store_class.getDefaultType())
+        store.load(stream, password)
+        return _key_managers(store, password)
+    except jpype.JException:
+        raise ConfigurationError(f"javax.net.ssl.keyStore {path!r} cannot be opened; check its type and password") from None
 
 
 def _empty_store() -> Any:

@@ -87,6 +87,22 @@ def test_no_connection_is_kept_without_a_dead_host(hosts, inquire):
     assert (hosts.connections, hosts.open_connections) == (2, 0)
 
 
+def test_counts_of_consumers_share_one_connection_until_it_is_lost(hosts):
+    hosts.is_first_dead = False
+    profile, queue = IbmMqProfile(), jpype.JClass("com.ibm.mq.jms.MQQueue")("Q")
+    profile.configure(connection_factory())
+    profile.connected(SimpleNamespace(getClass=queue.getClass, getStringProperty=lambda _: "QM1"))
+
+    def count():
+        return profile.source_status(None, queue, None, None, hosts.endpoint).consumers
+
+    assert ([count(), count(), count()], hosts.connections, hosts.open_queues) == ([7, 7, 7], 1, 0)
+    hosts.next_failure = 2009
+    assert ([count(), count()], hosts.connections, hosts.open_connections) == ([7, 7], 2, 1)
+    profile.disconnected()
+    wait_until(lambda: hosts.open_connections == 0)
+
+
 def test_refused_login_costs_one_timeout_and_is_tried_again_later(hosts, inquire):
     hosts.refuses_login = True
     assert ([inquire() for _ in range(10)], hosts.timeouts) == ([None] * 10, 1)

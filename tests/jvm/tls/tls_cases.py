@@ -1,6 +1,7 @@
 """Real handshakes of the Artemis, OpenWire and IBM MQ clients, with a TLS server that records the first bytes and closes."""
 
 import ipaddress
+import json
 import socketserver
 import ssl
 import tempfile
@@ -26,7 +27,7 @@ URLS = {
 }
 LOCALHOST, ADDRESS = x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
 PEM, PKCS8, OPENSSL = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.PrivateFormat.TraditionalOpenSSL
-each_client = pytest.mark.parametrize("client", URLS)
+each_client = pytest.mark.parametrize("client", [*URLS, "ccdt"])
 
 
 def issue(name, issuer=None, *, names=(LOCALHOST, ADDRESS), days=1, key=None, form=PKCS8, password=None):
@@ -87,16 +88,30 @@ def server():
         server.shutdown()
 
 
-def attempt(server, client, certificate, query, *, host="127.0.0.1", needs_certificate=False):
-    """Connect, and return the error. Even after a good handshake there is one, because the server is no broker."""
+def table_url(host, port, **security):
+    """Write a channel definition table whose channel uses TLS, and return a URL for it."""
+    address = {"connection": [{"host": host, "port": port}], "queueManager": "QM1"}
+    security = {"cipherSpecification": "ANY_TLS12_OR_HIGHER", **security}
+    channel = {"name": "DEV.APP", "type": "clientConnection", "clientConnection": address, "transmissionSecurity": security}
+    Path(file := f"ccdt-{port}.json").write_text(json.dumps({"channel": [channel]}))
+    return f"ibmmq://app:s3cret@/QM1?ccdt={file}&set.connectionNameList=127.0.0.1({port})"  # never the default port
+
+
+def attempt(server, client, certificate, query, *, host="127.0.0.1", needs_certificate=False, **security):
+    """Connect, and return the error. Even after a good handshake there is one, because the server is no broker.
+
+    The client "ccdt" is IBM's with a channel definition table, which has the settings in `security`.
+    """
     if certificate:
         server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server.tls.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
     if needs_certificate:
         server.tls.verify_mode = ssl.CERT_REQUIRED
         server.tls.load_verify_locations("ca.pem")
+    port = server.server_address[1]
+    url = table_url(host, port, **security) if client == "ccdt" else f"{URLS[client].format(f'{host}:{port}')}&tls=yes"
     with pytest.raises((ConfigurationError, ConnectionLostError)) as raised:
-        connect(f"{URLS[client].format(f'{host}:{server.server_address[1]}')}&tls=yes&{query}", request_timeout=150)
+        connect(f"{url}&{query}", request_timeout=150)
     assert "s3cret" not in str(raised.value)
     return raised.value
 
@@ -179,23 +194,65 @@ def test_key_formats_are_read_or_explained(server, files, cause):
     assert cause is None or cause in str(error)
 
 
-@pytest.mark.parametrize(("subject", "is_accepted"), [("wrong-name", True), ("other", False)])
-def test_peer_name_replaces_the_host_name_on_ibm_mq(server, subject, is_accepted):
-    error = attempt(server, "ibmmq", "wrong-name", f"ca_file=ca.pem&peer_name=CN%3D{subject}")
-    assert (bool(server.received), "2398" in str(error)) == (is_accepted, not is_accepted)
-
-
-@pytest.mark.parametrize(("certificate", "is_accepted"), [("good", True), ("wrong-name", False)])
-def test_ibm_mq_verifies_the_host_name_with_tls_alone(server, certificate, is_accepted):
+@pytest.fixture
+def java_trusts_ca(server):
+    """Act as if Java's own store had the CA."""
+    attempt(server, "ibmmq", None, "reconnect=no")  # starts Java
     context_class = jpype.JClass("javax.net.ssl.SSLContext")
     default, trusting = context_class.getDefault(), context_class.getInstance("TLS")
     trusting.init(*KeyStores(TlsSettings(ca_file="ca.pem")).managers(), None)
-    context_class.setDefault(trusting)  # as if Java's own store had the CA
+    context_class.setDefault(trusting)
+    yield
+    context_class.setDefault(default)
+
+
+@pytest.mark.parametrize("client", ["ibmmq", "ccdt"])
+@pytest.mark.parametrize(
+    ("subject", "is_accepted"),
+    [("wrong-name", True), ("WRONG*", True), ("*name", True), ("other", False), ("wrong", False), ("wrong-name,O%3DShop", False)],
+)
+def test_peer_name_replaces_the_host_name_on_ibm_mq(server, client, subject, is_accepted):
+    error = attempt(server, client, "wrong-name", f"ca_file=ca.pem&peer_name=CN%3D{subject}")
+    assert (bool(server.received), isinstance(error, ConfigurationError)) == (is_accepted, not is_accepted), error
+    assert is_accepted or "set peer_name to the subject" in str(error)
+
+
+@pytest.mark.parametrize(("peer_name", "cause"), [("CN%3Dwrong-ca", "not signed by a trusted CA"), ("QM1", "PeerName")])
+def test_peer_name_beside_a_channel_table_excuses_nothing_else(server, peer_name, cause):
+    error = attempt(server, "ccdt", "wrong-ca", f"ca_file=ca.pem&peer_name={peer_name}")
+    assert (cause in str(error), server.received) == (True, b""), error
+
+
+def test_peer_name_beside_a_channel_table_keeps_javas_own_stores(server):
+    attempt(server, "ibmmq", None, "reconnect=no")  # starts Java
+    stores = KeyStores(TlsSettings(ca_file="ca.pem", cert_file="both.pem"))
+    properties = jpype.java.lang.System.getProperties()
+    for name, store in (("trustStore", stores.trust), ("keyStore", stores.keys)):
+        Path(name).write_bytes(stores.encoded(store))
+        properties.putAll({f"javax.net.ssl.{name}": name, f"javax.net.ssl.{name}Password": stores.password})
     try:
-        error = attempt(server, "ibmmq", certificate, "reconnect=no")
+        error = attempt(server, "ccdt", "wrong-name", "peer_name=CN%3Dwrong-name", needs_certificate=True)
     finally:
-        context_class.setDefault(default)
+        for name in ("trustStore", "keyStore", "trustStorePassword", "keyStorePassword"):
+            properties.remove(f"javax.net.ssl.{name}")
+    assert server.received, error
+
+
+@pytest.mark.usefixtures("java_trusts_ca")
+@pytest.mark.parametrize("client", ["ibmmq", "ccdt"])
+@pytest.mark.parametrize(("certificate", "is_accepted"), [("address-only", True), ("wrong-name", False), ("name-only", False)])
+def test_ibm_mq_verifies_the_host_name_without_files(server, client, certificate, is_accepted):
+    error = attempt(server, client, certificate, "reconnect=no")
     assert (bool(server.received), "peer_name=" in str(error)) == (is_accepted, not is_accepted), error
+
+
+@pytest.mark.parametrize(
+    ("in_table", "query", "is_accepted"),
+    [("wrong-name", "", False), ("wrong-name", "&peer_name=CN%3Dwrong-name", True), ("other", "&peer_name=CN%3Dwrong-name", False)],
+)
+def test_peer_name_of_a_channel_table_is_checked_too(server, in_table, query, is_accepted):
+    error = attempt(server, "ccdt", "wrong-name", f"ca_file=ca.pem{query}", certificatePeerName=f"CN={in_table}")
+    assert bool(server.received) == is_accepted, error
 
 
 def test_client_log_reaches_logging_without_the_password(server, caplog):

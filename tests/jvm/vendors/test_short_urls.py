@@ -70,6 +70,8 @@ def test_ibm_cipher_names_map_to_java_names(ibm_name, java_name):
         ("ibmmq://?bindings=x", "add factory"),
         ("nsp://a", "add factory"),
         ("t3://a:99999", "host and port"),
+        ("t3://a:1,t3://b:2", "t3://user:password@one:7001,two:7001, with the scheme only once"),
+        ("nsp://a:1,nsp://b:2?factory=F", "@one:9000,two:9000, with the scheme only once"),
         ("ems://", "host and port"),
     ],
 )
@@ -125,6 +127,7 @@ def test_other_backends_refuse_vendor_destinations(uri):
 def test_ibm_url_with_a_file_expands_to_its_location(tmp_path):
     (file := tmp_path / ".bindings").touch()
     assert parameters(f"ibmmq://?ccdt={file}")["set.CCDTURL"] == file.as_uri()
+    assert parameters("ibmmq://?ccdt=file:/etc/ccdt.json")["set.CCDTURL"] == "file:/etc/ccdt.json"
     assert parameters(f"ibmmq:///QM?bindings={file}&factory=F") == {
         "set.queueManager": "QM",
         "jndi.java.naming.factory.initial": "com.sun.jndi.fscontext.RefFSContextFactory",
