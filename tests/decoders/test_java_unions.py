@@ -84,7 +84,7 @@ def test_model_whose_validator_needs_dicts_cannot_choose_by_name():
         def drop_empty(cls, data):
             return {"entries": [entry for entry in data["entries"] if entry["amount"]]}
 
-    with pytest.raises(MessageFormatError, match="Debit would be read as"):
+    with pytest.raises(MessageFormatError, match="Debit could be read as"):
         read(Ledger, "ledger")
 
 
@@ -106,7 +106,7 @@ def test_union_that_has_to_guess_fails_the_message(define):
         (by_type({"entry": first | second}), Any, {"amount": 1}),
     ):
         argument = decoded_argument(decode, hint, for_key=False)
-        with pytest.raises(MessageFormatError, match="Out would be read as"):
+        with pytest.raises(MessageFormatError, match="Out could be read as"):
             argument(Message(body, type="entry"), None)
 
 

@@ -1,12 +1,25 @@
 """A body type that would give a handler a wrong value is refused, and its harmless neighbours are not."""
 
 from dataclasses import field, make_dataclass
+from enum import Enum
 from typing import Annotated, Literal, NewType, TypedDict
+from uuid import UUID
 
 import msgspec
 import pydantic
 import pytest
-from pydantic import AfterValidator, BaseModel, Discriminator, Field, PositiveInt, StrictInt, StringConstraints, Tag
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    AliasPath,
+    BaseModel,
+    Discriminator,
+    Field,
+    PositiveInt,
+    StrictInt,
+    StringConstraints,
+    Tag,
+)
 
 from jmsclient import ConfigurationError, Worker
 from jmsclient.decoders import by_type
@@ -16,8 +29,12 @@ def data(name="Data", /, **fields):
     return make_dataclass(name, fields.items())
 
 
-def model(name="Model", /, **fields):
-    return pydantic.create_model(name, **{key: (hint, ...) for key, hint in fields.items()})
+def model(name="Model", config=None, /, **fields):
+    return pydantic.create_model(name, __config__=config, **{key: (hint, ...) for key, hint in fields.items()})
+
+
+def named(alias):
+    return Annotated[int, Field(validation_alias=alias)]
 
 
 def struct(name="Struct", tag=None, **fields):
@@ -58,10 +75,23 @@ def start(handler, **settings):
         model("Credit") | model("Debit"),
         data("Credit") | data("Debit"),
         model(entry=Annotated[BOOKING | model(kind=Literal["note"]), Field(discriminator="kind")]),
+        model("Credit", cents=int) | model("Debit", cents=int, reason=str) | None,
+        model("Debit", cents=int, reason=str) | model("Credit", cents=int),
+        model("Credit", cents=float) | model("Debit", cents=int),
+        model("Credit", id=str) | model("Debit", id=UUID),
+        model("Credit", id=named("ref")) | model("Debit", number=named(AliasChoices("no", "ref"))),
+        model("Credit", id=named(AliasPath("data", "id"))) | model("Debit", data=dict),
+        model("Credit", {"populate_by_name": True}, id=named("a")) | model("Debit", {"populate_by_name": True}, id=named("b")),
+        model("Credit", kind=Literal["credit"] | None) | model("Debit", kind=Literal["debit"] | None),
+        model("Credit", kind=Enum("In", {"A": "x"})) | model("Debit", kind=Literal["x"]),
+        struct("Credit", tag="booking", cents=int) | struct("Debit", tag="booking", cents=int),
+        model(entry=data("Credit", cents=int) | data("Debit", cents=int, reason=str)),
+        data("Credit", cents=int) | make_dataclass("Debit", [("cents", int), ("reason", str, field(default=""))]),
+        data(entries=list[model("Credit", cents=int)] | list[model("Debit", cents=int)]),
     ],
 )
 def test_union_that_hides_a_member_is_refused(hint):
-    with pytest.raises(ConfigurationError, match=r"Debit would be read as a .*Credit; .*by_type"):
+    with pytest.raises(ConfigurationError, match=r"Debit could be read as a [\w.]*Credit; .*by_type"):
         Worker().trigger("in")(taking(hint))
 
 
@@ -80,6 +110,8 @@ def test_union_that_hides_a_member_is_refused(hint):
         data(id=pydantic.UUID4),
         data(rate=pydantic.FiniteFloat),
         struct(cents=PositiveInt),
+        pydantic.dataclasses.dataclass(data(inner=list[data("Inner", cents=PositiveInt)])),
+        struct(inner=pydantic.dataclasses.dataclass(data("Inner", cents=PositiveInt))),
         model(cents=Annotated[int, msgspec.Meta(gt=0)]),
     ],
 )
@@ -98,7 +130,13 @@ TAGGED = Annotated[model("Credit", cents=int), Tag("credit")] | Annotated[model(
     [
         data("Credit", cents=int) | data("Debit", cents=int, reason=str),
         data("Credit", kind=Literal["credit"]) | data("Debit", kind=Literal["debit"]),
-        model("Credit", cents=int) | model("Debit", cents=int, reason=str) | None,
+        model("Credit", {"extra": "forbid"}, cents=int) | model("Debit", cents=int, reason=str) | None,
+        model("Credit", id=named("creditId")) | model("Debit", id=named("debitId")),
+        model("Credit", id=int) | model("Debit", id=named("debitId")),
+        model("Credit", id=named(AliasPath("data", "credit"))) | model("Debit", id=named(AliasPath("data", "debit"))),
+        model("Credit", kind=Enum("In", {"A": "a"})) | model("Debit", kind=Literal["b"] | Literal["c"]),
+        pydantic.dataclasses.dataclass(data("Credit", cents=int)) | data("Debit", cents=int, reason=str),
+        pydantic.dataclasses.dataclass(data(inner=pydantic.dataclasses.dataclass(data("Inner", cents=PositiveInt)))),
         struct("Credit", tag=True, cents=int) | struct("Debit", tag=True, cents=int),
         model(entry=Annotated[TAGGED, Discriminator(lambda _: "debit")]),
         model(cents=PositiveInt, inner=data(cents=PositiveInt)),
@@ -110,6 +148,7 @@ TAGGED = Annotated[model("Credit", cents=int), Tag("credit")] | Annotated[model(
         pydantic.dataclasses.dataclass(data(cents=PositiveInt)),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.* but read under another name")
 def test_type_that_is_read_correctly_is_accepted(hint):
     assert start(taking(hint))
 

@@ -225,7 +225,7 @@ def test_settings_file_names_a_decoder_that_is_defined_after_the_handler(jms, tm
     ],
 )
 def test_look_alike_models_are_refused(hint):
-    with pytest.raises(ConfigurationError, match="Closed would be read as"):
+    with pytest.raises(ConfigurationError, match="Closed could be read as"):
         recording_worker(hint)
 
 
