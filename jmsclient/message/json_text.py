@@ -9,8 +9,9 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
+import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, time
 from decimal import Decimal
@@ -28,8 +29,12 @@ JSON: Final = "application/json"
 MAX_JSON_VALUES: Final = 10_000_000
 MAX_JSON_CONTAINERS: Final = 3_000_000
 """The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
+EQUAL_KEYS: Final = 'has keys that differ only in type, such as 1 and "1", which JSON cannot tell apart; use text keys'
 _MASK: Final = "*" * 10
 _CHUNK_SIZE: Final = 1 << 16
+_SCALAR_TYPES: Final = frozenset((str, int, float, bool, type(None)))
+_find_scalar_key: Final = re.compile(r'":(?<=[\del]":)(?:(?<=[-".\d]\d":)|(?<="true":)|(?<="false":)|(?<="null":))').search
+"""Finds a key that may have been a number, a boolean or None. It looks behind each key's end, which is the fastest way."""
 _decode_prefix: Final = json.JSONDecoder().raw_decode
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _EXPECTED_TYPES_HINT: Final = (
@@ -57,7 +62,25 @@ def to_json(value: object) -> str:
         raise MessageFormatError(_explain_failure(value) or f"the body cannot be written as JSON: {error}") from error
     if _MASK in text and _has_masked_secret(value):
         raise MessageFormatError("the body has a secret field, which pydantic would send as asterisks; give it a field_serializer")
+    if loses_a_key(value, text):
+        raise MessageFormatError(f"the body {EQUAL_KEYS}")
     return text
+
+
+def loses_a_key(value: object, text: str) -> bool:
+    """Return whether a value's JSON text has one name for two keys of a mapping, so that a reader would see only one of them."""
+    return _find_scalar_key(text) is not None and _has_equal_keys(value)
+
+
+def _has_equal_keys(value: object) -> bool:
+    if isinstance(value, Mapping) and len(set(map(type, value))) > 1:
+        names = {key if isinstance(key, str) else json.dumps(key, default=str) for key in value}
+        if len(names) < len(value):
+            return True
+    parts = _parts_of(value)
+    return not _SCALAR_TYPES.issuperset(map(type, parts)) and any(
+        _has_equal_keys(part) for part in parts if type(part) not in _SCALAR_TYPES
+    )
 
 
 def from_json(text: str) -> Any:
@@ -192,19 +215,22 @@ def _is_masked(dumped: object, written: object) -> bool:
 def values_in(value: Any, *, enters_models: bool = True) -> Iterator[Any]:
     """Yield a value and, at any depth, its elements and the values of its fields."""
     yield value
-    parts: Iterable[object] = ()
+    if enters_models or not _is_model(value):
+        for part in _parts_of(value):
+            yield from values_in(part, enters_models=enters_models)
+
+
+def _parts_of(value: Any) -> Collection[Any]:
+    """Return a value's elements, or the values of its fields."""
+    if isinstance(value, list | tuple | set | frozenset):
+        return value
     if isinstance(value, Mapping):
-        parts = value.values()
-    elif isinstance(value, list | tuple | set | frozenset):
-        parts = value
-    elif _is_model(value):
-        parts = (part for _, part in value) if enters_models else ()
-    elif _is_struct(value):
-        parts = sys.modules["msgspec"].structs.astuple(value)
-    elif has_fields(value):
-        parts = _simplify(value).values()
-    for part in parts:
-        yield from values_in(part, enters_models=enters_models)
+        return value.values()
+    if _is_model(value):
+        return [part for _, part in value]
+    if _is_struct(value):
+        return list(sys.modules["msgspec"].structs.astuple(value))
+    return list(_simplify(value).values()) if has_fields(value) else ()
 
 
 def _is_struct(value: object) -> bool:

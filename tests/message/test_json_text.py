@@ -222,3 +222,27 @@ def test_unsent_json_body_can_be_changed_in_place() -> None:
 )
 def test_json_content_types_are_recognised(content_type: str, expected: str | None) -> None:
     assert json_type(content_type) == expected
+
+
+class Stock(pydantic.BaseModel):
+    counts: dict[int | str, int]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {1: "a", "1": "b"},
+        {"lines": [{"-17": "a", -17: "b"}]},
+        {1.5: "a", "1.5": "b"},
+        {"true": "a", True: "b"},
+        {"null": "a", None: "b"},
+        Stock(counts={1: 2, "1": 3}),
+    ],
+)
+def test_keys_that_json_would_merge_are_refused(body: object) -> None:
+    with pytest.raises(MessageFormatError, match='such as 1 and "1"'):
+        Message(body)
+
+
+def test_keys_of_several_types_are_sent_if_their_names_differ() -> None:
+    assert Message([{1: "a", "2": "b"}, {"1": '"1":'}], kind=MessageKind.TEXT).text == '[{"1":"a","2":"b"},{"1":"\\"1\\":"}]'

@@ -6,6 +6,7 @@ Rules: TR-87.
 from __future__ import annotations
 
 import inspect
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, time
@@ -21,6 +22,7 @@ from jmsclient.errors import describe_error
 from jmsclient.history.steps import as_stored
 from jmsclient.message.annotations import nested_types
 from jmsclient.message.json_text import has_fields, parse_json, to_json, values_in
+from jmsclient.message.misread_types import hidden_members
 from jmsclient.message.typed_bodies import body_error, model_converter
 from jmsclient.message.typed_fields import Convert, FieldError, FieldPlan
 
@@ -35,6 +37,7 @@ class ResultType:
         """Whether the function is annotated to return something."""
         self._hint = hint
         self._convert = _converter(hint)
+        self._hidden = {} if self._convert is None else hidden_members(hint)
 
     def write(self, value: object) -> Any:
         """Return a result's stored form. Raises ValueError if it would not be read back as what it is."""
@@ -45,10 +48,12 @@ class ResultType:
                 raise
         try:
             stored = as_stored(parse_json(to_json(value)))
-            keeps_its_types = _count_typed(self.read(stored)) >= _count_typed(value)
+            written, read = _typed_parts(value), _typed_parts(self.read(stored))
         except Exception as error:  # a model runs the application's code
             raise _about_result(error) from error
-        if not keeps_its_types:
+        if mistaken := self._hidden.keys() & (read - written):
+            raise ValueError(self._hidden[mistaken.pop()])
+        if read.total() < written.total():
             raise ValueError("it has a type that JSON lacks, and that the function's return annotation does not name")
         return stored
 
@@ -79,8 +84,8 @@ def _converter(hint: Any) -> Convert | None:
     return None if problems or bytes in nested_types(hint) else convert
 
 
-def _count_typed(value: object) -> int:
-    return sum(isinstance(part, _TYPES_THAT_JSON_LACKS) or has_fields(part) for part in values_in(value))
+def _typed_parts(value: object) -> Counter[type]:
+    return Counter(type(part) for part in values_in(value) if isinstance(part, _TYPES_THAT_JSON_LACKS) or has_fields(part))
 
 
 def _about_result(error: Exception) -> ValueError:

@@ -12,6 +12,7 @@ import pydantic
 import pytest
 
 from jmsclient import Delivery, InDoubtError, TransientError
+from jmsclient.trigger.steps.result_types import ResultType
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-87")
@@ -131,3 +132,24 @@ def test_result_from_a_person_is_checked_by_the_worker(payments):
         payments.decide(done=True, result={"payment": str(ID), "amount": "19.90"})
         payments.letters()
     assert (receipts, payments.calls) == ([RECEIPT], ["17"])
+
+
+class Euros(pydantic.BaseModel):
+    amount: int
+
+
+class Cents(pydantic.BaseModel):
+    amount: int
+
+
+def test_result_that_would_be_read_back_as_another_class_is_not_stored():
+    result_type = ResultType(Euros | Cents)
+    assert result_type.write(Euros(amount=9)) == {"amount": 9}
+    with pytest.raises(ValueError, match="Cents could be read as"):
+        result_type.write(Cents(amount=950))
+
+
+@pytest.mark.parametrize("hint", [Any, dict[int | str, str]])
+def test_result_with_keys_that_json_would_merge_is_not_stored(hint):
+    with pytest.raises(ValueError, match='such as 1 and "1"'):
+        ResultType(hint).write({1: "a", "1": "b"})
