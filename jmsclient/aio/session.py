@@ -141,6 +141,7 @@ class Session:
 
         Raises:
             IllegalStateError: The connection has no client id, or the subscription already has a consumer.
+            ConfigurationError: The subscription exists with another topic, selector or `no_local`.
             JmsClientError: As for `create_consumer`.
         """
         spec = partial(subscription_spec, self._core, "durable", topic, name, selector, no_local=no_local)

@@ -6,6 +6,7 @@ module does not import `lark`. See Jakarta Messaging 3.1 section 3.8.1.1.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from jmsclient.selector.arithmetic import LONG_MAX
@@ -148,7 +149,7 @@ class NodeBuilder:
                 raise _too_large_error(node.column)
             return Constant(value=value, column=column)
         if not signs:
-            return node
+            return replace(node, is_bracketed=True) if node is operand else node
         return Signed(negative=negative, operand=node, column=column, depth=_depth(node))
 
 

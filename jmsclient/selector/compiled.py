@@ -5,15 +5,14 @@ A message is selected only if the selector is true, not if it is false or unknow
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from dataclasses import fields
+from collections.abc import Callable
 
 from jmsclient.errors import InvalidSelectorError
 from jmsclient.message import Content
 from jmsclient.message.conversion import DELIVERY_COUNT
 from jmsclient.selector.evaluation import Reader, condition
 from jmsclient.selector.headers import HEADERS, reader
-from jmsclient.selector.nodes import Identifier, Node
+from jmsclient.selector.nodes import Node, names_in
 from jmsclient.selector.parsing import parse
 
 MAX_LENGTH = 65_536
@@ -30,7 +29,7 @@ class Selector:
 
     def __init__(self, text: str, node: Node) -> None:
         self.text = text
-        self.identifiers = frozenset(_identifiers(node))
+        self.identifiers = names_in(node)
         self._test: Callable[[Reader], bool | None] = condition(node)
         self._uses_headers = not self.identifiers.isdisjoint((*HEADERS, DELIVERY_COUNT))
 
@@ -71,16 +70,3 @@ def compile_selector(text: str | None, *, max_length: int | None = MAX_LENGTH) -
             "shorten it, for example with IN, LIKE or a property that groups the values"
         )
     return Selector(text, parse(text)) if text.strip() else None
-
-
-def _identifiers(node: Node) -> Iterator[str]:
-    """Yield the identifier names in a node and its descendants."""
-    stack: list[object] = [node]
-    while stack:
-        item = stack.pop()
-        if isinstance(item, Identifier):
-            yield item.name
-        elif isinstance(item, Node):
-            stack += [getattr(item, field.name) for field in fields(item)]
-        elif isinstance(item, tuple):
-            stack += item

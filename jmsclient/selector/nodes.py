@@ -5,7 +5,7 @@ See Jakarta Messaging 3.1 section 3.8.1.1.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Literal as Choice
 from typing import TypeAlias
 
@@ -19,6 +19,7 @@ class Node:
 
     column: int
     depth: int = 1
+    is_bracketed: bool = False
 
     @property
     def kind(self) -> Kind:
@@ -138,3 +139,18 @@ class Or(Node):
     """A condition that is true if any of its operands is true."""
 
     operands: tuple[Node, ...]
+
+
+def names_in(node: Node) -> frozenset[str]:
+    """Return the names of the identifiers in a node and its descendants."""
+    names = set()
+    stack: list[object] = [node]
+    while stack:
+        item = stack.pop()
+        if isinstance(item, Identifier):
+            names.add(item.name)
+        elif isinstance(item, Node):
+            stack += [getattr(item, field.name) for field in fields(item)]
+        elif isinstance(item, tuple):
+            stack += item
+    return frozenset(names)

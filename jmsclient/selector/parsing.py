@@ -74,13 +74,6 @@ def parse(text: str) -> Node:
     raise InvalidSelectorError(_format_error(text, syntax_error))
 
 
-def tokenize(text: str) -> list[tuple[str, int, int]]:
-    """Return the terminal's name, the start and the end of each token of a selector. Raises as `parse` does."""
-    parse(text)
-    parser, _ = _parser()
-    return [(token.type, token.start_pos or 0, token.end_pos or 0) for token in parser.lex(text)]
-
-
 @functools.cache
 def _parser() -> tuple[Lark, type[UnexpectedToken]]:
     from importlib.resources import files

@@ -1,7 +1,7 @@
 """Names the durable subscriptions of triggers, and protects them from being replaced.
 
-Jakarta Messaging replaces a durable subscription that is opened with another topic or selector, and deletes its messages. A trigger
-must not do that. A backend that can read a subscription's definition refuses such a receiver. On any other backend the name
+Jakarta Messaging replaces a durable subscription that is opened with another topic or selector, and deletes its messages. A backend
+that can read a subscription's definition refuses such a receiver instead. On any other backend, a trigger's name for it
 includes a hash of the definition, so a changed trigger opens another subscription and leaves the old one alone. A trigger
 that adopts a subscription uses its exact name, and so has only the first protection.
 """
@@ -47,14 +47,18 @@ def definition_changed(spec: ReceiverSpec, existing: str, hint: str = "") -> Con
 
     `hint` is a sentence about another possible cause, which precedes the remedies.
     """
-    advice = f"{hint} Otherwise give the trigger" if hint else "Give the trigger"
+    advice = f"{hint} Otherwise use" if hint else "Use"
+    requested = describe_definition(spec.destination.address, spec.selector, no_local=spec.no_local)
+    is_for_trigger = spec.is_private or spec.is_adopted
+    deletion = f"run: {unsubscribe_command(str(spec.name))}" if is_for_trigger else f"call session.unsubscribe({spec.name!r}) first"
     return ConfigurationError(
-        f"subscription {spec.name!r} exists for {existing}, not for {describe_definition(spec.destination.address, spec.selector)}"
-        f", and changing it would delete its waiting messages. {advice} a new subscription name, and let the old "
-        f"version finish the old messages. To delete them instead, run: {unsubscribe_command(str(spec.name))}"
+        f"subscription {spec.name!r} exists for {existing}, not for {requested}, and changing it would delete its waiting "
+        f"messages. {advice} a new subscription name, and let the old version finish the old messages. "
+        f"To delete them instead, {deletion}"
     )
 
 
-def describe_definition(topic: str, selector: str | None) -> str:
-    """Return a subscription's topic and selector as text."""
-    return f"{topic} with selector {selector!r}" if selector else topic
+def describe_definition(topic: str, selector: str | None, *, no_local: bool) -> str:
+    """Return a subscription's topic, selector and `no_local` as text."""
+    options = [f"selector {selector!r}"] * bool(selector) + ["no_local"] * no_local
+    return f"{topic} with {' and '.join(options)}" if options else topic

@@ -7,8 +7,7 @@ from pathlib import Path
 from jmsclient import connect
 from jmsclient.history import open_history
 from tests.acceptance.scenes.addresses import ARTEMIS, ARTEMIS_OVER_AMQP
-from tests.acceptance.scenes.consuming import QPID_JMS_ON_ARTEMIS
-from tests.acceptance.scenes.refusals import ARTEMIS_CLIENT, CLASSIC, MISSING_IS_UNEQUAL
+from tests.acceptance.scenes.refusals import ARTEMIS_CLIENT, CLASSIC
 from tests.acceptance.scenes.sending import DELAY_REFUSED, NO_SCHEDULER
 from tests.acceptance.target import SPECIAL_QUEUES, Target
 from tests.support.brokers import ibm_mq_double
@@ -109,7 +108,6 @@ EXCEPTIONS = {
     "needs exact delivery counts": (*_RABBITMQ, Classic.name, ShippedClassic.name),
     "needs browse": _RABBITMQ,
     "needs selectors": _RABBITMQ,  # its queues cannot filter
-    MISSING_IS_UNEQUAL: (BrokerJ.name, "openmq"),
     "needs temporary queues": (RabbitMQ.name, *RESTRICTED),  # RabbitMQ 3's AMQP 1.0 plugin has none
     "needs a queue whose replicas can elect an active one": (RabbitMQ.name,),  # that plugin neither counts nor browses
     "needs durable subscriptions": (RabbitMQ.name,),  # nor can that plugin bind a queue
@@ -120,7 +118,6 @@ EXCEPTIONS = {
     # Qpid JMS has no public call that returns those bytes.
     "needs a client that exposes an ObjectMessage's bytes": ("qpid_jms",),
     "except an ObjectMessage, whose bytes the client hides": ("qpid_jms",),
-    QPID_JMS_ON_ARTEMIS: ("qpid_jms",),  # that client sends the JMS names, which Artemis does not translate for a topic
 }
 """The providers on which a scene may be not applicable, or may end in a fallback, by reason."""
 

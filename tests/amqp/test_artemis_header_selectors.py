@@ -8,7 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from jmsclient import ConfigurationError, IllegalStateError, InvalidSelectorError, Topic, Worker, WorkerOptions, connect
-from jmsclient_amqp.links import header_selectors, subscriptions
+from jmsclient.transport.brokers import misread_selectors
+from jmsclient_amqp.links import subscriptions
 from tests.support.brokers.artemis import STRICT
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -118,6 +119,20 @@ def test_misread_subscription_is_refused_and_keeps_its_backlog_for_an_adoption(a
     assert (alarms.filters(), [remedy in text for text in warnings(events)]) == ([selector], [True])
 
 
+def test_comparison_of_properties_is_reworded_only_for_a_new_subscription(alarms, events):
+    selector, reworded = "a<>b", "a <> b AND a IS NOT NULL AND b IS NOT NULL"
+    alarms.prepare(selector)
+    with alarms.worker(selector=selector, subscription=f"{alarms.name}new"):
+        alarms.connection.send(alarms.topic, "both", properties={"a": 1, "b": 2})
+        alarms.expect("both")
+    alarms.connection.send(alarms.topic, "one", properties={"a": 1})
+    with alarms.worker(selector=selector, subscription=f"{alarms.name}new"):
+        assert warnings(events) == []
+    with alarms.worker(selector=selector):
+        alarms.expect("both", "both", "one")
+    assert (sorted(alarms.filters()), [reworded in text for text in warnings(events)]) == ([reworded, selector], [True])
+
+
 def test_second_link_of_a_connection_attaches_with_the_subscriptions_text(alarms):
     alarms.prepare(TRANSLATED)
     alarms.publish()
@@ -158,7 +173,7 @@ def test_changed_selector_and_rollback_are_refused_and_keep_the_backlog(alarms, 
     alarms.publish()
     with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
         alarms.worker(selector="JMSPriority > 7").start()
-    monkeypatch.setattr(header_selectors, "artemis_filter", lambda selector: selector)  # 0.14.0 translates nothing
+    monkeypatch.setattr(misread_selectors, "artemis_filter", lambda selector: selector)  # 0.14.0 translates nothing
     with pytest.raises(ConfigurationError, match=f"with selector '{TRANSLATED}', not for"):
         alarms.worker().start()
     with alarms.worker(selector=TRANSLATED):
@@ -195,7 +210,7 @@ def test_sessions_durable_subscription_needs_the_translation_and_keeps_its_backl
         assert alarms.filters() == []
         subscribe(alarms.topic, alarms.name, TRANSLATED, **options).close()
         alarms.publish()
-        with pytest.raises(InvalidSelectorError):
+        with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
             subscribe(alarms.topic, alarms.name, "JMSPriority > 7", **options)
         with subscribe(alarms.topic, alarms.name, TRANSLATED, **options) as consumer:
             assert consumer.receive(TIMEOUT).body == "by header"
@@ -222,8 +237,7 @@ def test_shared_consumer_and_named_queue_are_refused_and_the_backlog_stays(alarm
     assert alarms.filters() == [SELECTOR]
 
 
-def test_other_selector_keeps_its_text_and_needs_no_lookup(alarms, events, monkeypatch):
-    monkeypatch.delattr(subscriptions, "SubscriptionLookup")
+def test_other_selector_keeps_its_text_and_gives_no_warning(alarms, events):
     selector = "JMSType = 'JMSPriority' AND kind = 'PERSISTENT'"
     alarms.connection.create_session().create_shared_durable_consumer(alarms.topic, alarms.name, selector)
     assert (alarms.filters(), warnings(events)) == ([selector], [])

@@ -17,7 +17,6 @@ from jmsclient.cli.main import main
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import (
     ConfigurationError,
-    IllegalStateError,
     InvalidDestinationError,
     ResourceAllocationError,
     UnsupportedFeatureError,
@@ -227,7 +226,7 @@ def test_failed_management_request_does_not_affect_concurrent_requests(connectio
     assert len(failures) == 3
 
 
-def test_durable_subscription_is_replaced_when_topic_changes(connection: Connection) -> None:
+def test_durable_subscription_is_kept_when_topic_changes(connection: Connection) -> None:
     name = secrets.token_hex(6)
     session = connection.create_session()
     session.create_shared_durable_consumer("topic:///news.a", name).close()
@@ -237,11 +236,11 @@ def test_durable_subscription_is_replaced_when_topic_changes(connection: Connect
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "kept"
-        with pytest.raises(IllegalStateError, match="consumer is open"):
-            session.create_shared_durable_consumer("topic:///news.b", name)
-    producer.send("of the other topic")
-    with session.create_shared_durable_consumer("topic:///news.b", name) as consumer:
-        assert consumer.receive(0) is None
+    producer.send("waiting")
+    with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
+        session.create_shared_durable_consumer("topic:///news.b", name)
+    with session.create_shared_durable_consumer("topic:///news.a", name) as consumer:
+        assert consumer.receive(TIMEOUT).text == "waiting"
     session.unsubscribe(name)
     with pytest.raises(InvalidDestinationError, match=name):
         session.unsubscribe(name)

@@ -118,15 +118,25 @@ def test_durable_consumer_takes_part_in_transaction(connection: Connection, publ
     assert texts(consumer) == []
 
 
-def test_changing_selector_recreates_durable_subscription(session: Session, publish: Any) -> None:
-    """The effect is the same as deleting the subscription first (Jakarta Messaging 8.3.3)."""
-    session.create_durable_consumer(PRICES, "all").close()
+@pytest.mark.parametrize(
+    ("method", "change"),
+    [
+        ("create_durable_consumer", {"selector": "JMSPriority > 1"}),
+        ("create_durable_consumer", {"topic": "topic:///other"}),
+        ("create_durable_consumer", {"no_local": True}),
+        ("create_shared_durable_consumer", {"selector": None}),
+    ],
+)
+def test_changed_subscription_is_refused_until_it_is_unsubscribed(session: Session, publish: Any, method: str, change: Any) -> None:
+    subscribe, definition = getattr(session, method), {"topic": PRICES, "name": "all", "selector": "JMSPriority>1"}
+    subscribe(**definition).close()
     publish("a")
-    consumer = session.create_durable_consumer(PRICES, "all", "JMSPriority > 8")
-    assert texts(consumer) == []
-    consumer.close()
-    publish("b")
-    assert texts(session.create_durable_consumer(PRICES, "all", "JMSPriority > 8")) == []
+    with pytest.raises(ConfigurationError, match=r"would delete its waiting messages.* session\.unsubscribe\('all'\)"):
+        subscribe(**definition | change)
+    with subscribe(**definition) as consumer:
+        assert texts(consumer) == ["a"]
+    session.unsubscribe("all")
+    assert texts(subscribe(**definition | change)) == []
 
 
 def test_durable_subscription_needs_a_client_id(other: Connection) -> None:

@@ -17,6 +17,7 @@ SELECTOR: Final = "jms-selector"
 NO_LOCAL: Final = "no-local"
 _SELECTOR_FILTER: Final = b"\x00" + symbol("apache.org:selector-filter:string")
 _NO_LOCAL_FILTER: Final = b"\x00" + symbol("apache.org:no-local-filter:list") + b"\x45"
+_NO_LOCAL_DESCRIPTORS: Final = ("apache.org:no-local-filter:list", 0x468C_0000_0003)
 _OFFSET: Final = symbol("rabbitmq:stream-offset-spec")
 OUTCOMES: Final = symbols(["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"])
 
@@ -70,8 +71,18 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
 
 def selector_of(source: Source) -> str | None:
     """Return the selector in a source that the broker has sent, or None. The filter's key differs between clients."""
+    values = (entry.value for entry in _filters_of(source) if entry.descriptor not in _NO_LOCAL_DESCRIPTORS)
+    return next((value for value in values if isinstance(value, str)), None)
+
+
+def has_no_local(source: Source) -> bool:
+    """Return whether a source that the broker has sent has the no-local filter."""
+    return any(entry.descriptor in _NO_LOCAL_DESCRIPTORS for entry in _filters_of(source))
+
+
+def _filters_of(source: Source) -> list[Described]:
     filters = source.filter.values() if isinstance(source.filter, dict) else ()
-    return next((entry.value for entry in filters if isinstance(entry, Described) and isinstance(entry.value, str)), None)
+    return [entry for entry in filters if isinstance(entry, Described)]
 
 
 def requested_filters(spec: ReceiverSpec) -> frozenset[str]:

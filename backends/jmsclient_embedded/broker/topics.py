@@ -127,7 +127,8 @@ class Topics:
         if spec.keep_existing and subscription is not None:
             existing = subscription.definition
             if replace(existing, shared=requested.shared) != requested:
-                raise definition_changed(spec, describe_definition(Topic(existing.topic).address, existing.selector))
+                definition = describe_definition(Topic(existing.topic).address, existing.selector, no_local=existing.no_local)
+                raise definition_changed(spec, definition)
         if subscription is not None and not self._may_join(subscription, requested):
             self.end(subscription)
             subscription = None

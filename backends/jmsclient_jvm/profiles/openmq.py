@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from jmsclient.errors import InvalidDestinationError, JmsClientError
+from jmsclient.transport.brokers.misread_selectors import OPENMQ, Dialect
 from jmsclient_jvm.errors import describe
 from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize, Profile
 
@@ -35,6 +36,9 @@ class OpenMqProfile(Profile):
             factory.setProperty(_PREFETCH_PROPERTY, "true")
             if size != FULL_PREFETCH:
                 factory.setProperty("imqConsumerFlowLimit", str(size.messages))
+
+    def selector_dialect(self, session: Any) -> Dialect:
+        return OPENMQ
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return InvalidDestinationError(f"{text}; check the name, or create it on the broker") if _DELETED.search(text) else None

@@ -9,11 +9,13 @@ from typing import Any, Final
 import jpype
 
 from jmsclient.destination import Destination
+from jmsclient.transport.brokers import misread_selectors
 from jmsclient.transport.brokers.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
 from jmsclient_jvm.profiles.base import ActiveMqBroker
 
 _ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")
 _CLASSIC_TEMPORARY_PREFIX: Final = "temp-queue://"
+_BROKER_J_TEMPORARY_PREFIX: Final = "TempQueue"
 
 
 def is_artemis(session: Any) -> bool | None:
@@ -34,6 +36,19 @@ def find_activemq_broker(session: Any) -> ActiveMqBroker | None:
     if name.startswith(_CLASSIC_TEMPORARY_PREFIX):
         return "classic"
     return "artemis" if TEMPORARY_NAME.fullmatch(name) else None
+
+
+def find_dialect(session: Any) -> misread_selectors.Dialect:
+    """Recognise by a temporary queue how the broker reads selectors."""
+    try:
+        name = _temporary_name(session)
+    except jpype.JException as exception:
+        return misread_selectors.ARTEMIS_AMQP if _ARTEMIS_CODE.search(_reason(exception)) else misread_selectors.UNRECOGNISED_AMQP
+    if name.startswith(_CLASSIC_TEMPORARY_PREFIX):
+        return misread_selectors.CLASSIC
+    if name.startswith(_BROKER_J_TEMPORARY_PREFIX):
+        return misread_selectors.BROKER_J
+    return misread_selectors.ARTEMIS_AMQP if TEMPORARY_NAME.fullmatch(name) else misread_selectors.STANDARD
 
 
 def _temporary_name(session: Any) -> str:

@@ -16,7 +16,8 @@ from jmsclient.errors import InvalidSelectorError, JmsClientError
 from jmsclient.message import Content
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.selector import Selector, compile_selector
-from jmsclient.selector.negation import bracket_negations
+from jmsclient.selector.misreadings import Misreading
+from jmsclient.selector.rewording import reword
 from jmsclient.transport.brokers.origin import origin_of, subscription_queue_of
 from jmsclient.transport.contract import NotAQueueError
 from jmsclient.transport.subscriptions import without_suffix
@@ -192,7 +193,7 @@ def check_selectors(destination: Destination, selectors: Sequence[str | None], m
 
 def _has_bare_negation(queue_filter: str | None) -> bool:
     selector = jms_selector(queue_filter)
-    return selector is not None and bracket_negations(selector.text) != selector.text
+    return selector is not None and reword(selector.text, Misreading.BARE_NOT) != selector.text
 
 
 def _came_from(destination: Destination, message: Content) -> bool:

@@ -8,7 +8,6 @@ from tests.acceptance.catalogue import scene
 from tests.acceptance.stage import SEVERAL_POLLS, NotApplicable, expect, needing_right, numbers, wait_for_runs
 from tests.support.waiting import TIMEOUT, wait_until
 
-QPID_JMS_ON_ARTEMIS = "through Qpid JMS, Artemis matches only JMSCorrelationID and JMSType in a topic's selector"
 # For each header: a condition, the headers of a message that meets it, and a condition that this message does not meet.
 _HEADER_CASES = {
     "JMSDeliveryMode": ("= 'NON_PERSISTENT'", {"persistent": False}, "= 'PERSISTENT'"),
@@ -143,13 +142,7 @@ def selector_matches_each_header_on_a_topic(stage):
             stack.enter_context(live_feed(stage, page, selector=_HEADER_SELECTOR))
         with needing_right("send to the topic"):
             send_header_cases(stage, topic)
-        if stage.connection.metadata.provider_name == "QpidJMS":  # it does not tell which broker it talks to
-            wait_for_runs(runs, 2)
-            time.sleep(SEVERAL_POLLS)
-            if sorted(runs) == ["JMSCorrelationID", "JMSType"]:
-                return QPID_JMS_ON_ARTEMIS
         expect_headers(runs, _HEADER_CASES)
-    return None
 
 
 @scene

@@ -10,7 +10,6 @@ from tests.acceptance.stage import SEVERAL_POLLS, NotApplicable, expect, ignore,
 
 CLASSIC = "ActiveMQ Classic"
 ARTEMIS_CLIENT = "Artemis's own client"
-MISSING_IS_UNEQUAL = "the broker takes a missing property as unequal, so a negation matches it; add IS NOT NULL to the selector"
 
 
 def runs_of(stage, selector, source=None, send=lambda: None, **settings):
@@ -50,13 +49,39 @@ def negated_selector_does_not_match_a_missing_property(stage):
     send_regions(stage, {"none": None, "EU": "EU", "US": "US"})
     runs = runs_of(stage, "NOT 'EU' = region OR 'EU' <> region")
     stage.wait_for_returns()
-    if "none" in runs:
-        others = stage.texts(stage.source, 3 - len(runs))  # the worker may have stopped before the second match
-        expect("all messages, and a run of EU", (sorted(runs + others), "EU" in runs), (["EU", "US", "none"], False))
-        return MISSING_IS_UNEQUAL
     expect("runs", runs, ["US"])
     expect("other messages", sorted(stage.texts(stage.source, 2)), ["EU", "none"])
-    return None
+
+
+@scene
+def comparison_of_two_properties_matches_only_if_both_exist(stage):
+    stage.require("selectors")
+    stage.send("none")
+    stage.send("one", properties={"payer": "A"})
+    stage.send("both", properties={"payer": "A", "payee": "B"})
+    runs = runs_of(stage, "payer = payee OR payer <> payee")
+    stage.wait_for_returns()
+    expect("runs and other messages", (runs, sorted(stage.texts(stage.source, 2))), (["both"], ["none", "one"]))
+
+
+@scene
+def subscription_that_compares_properties_keeps_its_backlog_or_is_refused(stage):
+    stage.require("selectors")
+    topic, name = stage.subscription()
+    selector = "payer <> payee"
+    try:
+        with stage.worker(ignore, topic, selector=selector, subscription=name):
+            pass
+    except InvalidSelectorError:
+        selector += " AND payer IS NOT NULL AND payee IS NOT NULL"
+        with stage.worker(ignore, topic, selector=selector, subscription=name):
+            pass
+    if "selector_misread" not in stage.events:
+        stage.send("one", to=topic, properties={"payer": "A"})
+    stage.send("both", to=topic, properties={"payer": "A", "payee": "B"})
+    runs = runs_of(stage, selector, topic, subscription=name)
+    stage.unsubscribe(selector)
+    expect("runs", runs, ["both"])
 
 
 @scene

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsclient_amqp.products.artemis_filters import artemis_filter
+from jmsclient.transport.brokers.artemis_filters import artemis_filter
 
 
 @pytest.mark.parametrize(
