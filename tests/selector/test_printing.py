@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient.selector.printing import canonical_selector
 from tests.support.random_cases import tries
-from tests.support.selectors import random_selector, selected
+from tests.support.random_selectors import random_selector, selected
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from jmsclient.selector.rewording import reword
 from tests.acceptance.providers import SERVERS
 from tests.support.brokers.fixtures import started
 from tests.support.random_cases import tries
-from tests.support.selectors import PROPERTIES, random_selector, selected
+from tests.support.random_selectors import PROPERTIES, random_selector, selected
 
 BROKERS = {"activemq": ACTIVEMQ, "broker-j": BROKER_J, "openmq": OPENMQ}
 SEED = 20270109
