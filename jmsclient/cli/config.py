@@ -12,12 +12,14 @@ from typing import Any
 import click
 
 from jmsclient.cli.config_checks import check_start, read_ahead_hints, read_ahead_rows, worker_warnings
+from jmsclient.cli.config_refusals import raise_refusals
 from jmsclient.cli.config_tables import table_rows
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.destination import display_name, with_display_names
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.refusals import collecting, independent_check
 from jmsclient.settings import (
     SETTINGS,
     LayeredSettings,
@@ -37,17 +39,36 @@ from jmsclient.worker.worker import config_of
 def config(address: str | None, form: str, **flags: object) -> None:
     """Show the settings that `jmsclient run` would use with the same arguments, and their sources. Secrets are hidden.
 
-    With MODULE:WORKER, the command then fails if `jmsclient run` would refuse them. It checks no URL parameter or socket.
+    With MODULE:WORKER, the command then lists everything that `jmsclient run` would refuse, and fails if there is any. It
+    checks no URL parameter or socket.
 
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """
     settings = read_settings().overridden_by(flags_source(flags))
-    worker = None if address is None else load_worker(address, settings["app_dir"])
+    with collecting() as refusals:
+        if address is None:
+            _print_settings(settings, None, form)
+        else:
+            worker = load_worker(address, settings["app_dir"])
+            config_of(worker).flags = flags_source(flags)
+            _print_and_check(settings, worker, form)
+    raise_refusals(refusals)
+
+
+def _print_and_check(settings: LayeredSettings, worker: Worker, form: str) -> None:
+    """Print the settings first, because they show where a refused value comes from."""
+    with independent_check():
+        _print_settings(settings, worker, form)
+    with independent_check():
+        check_start(worker)
+    config_of(worker).broker_urls(None)  # `explain` shares the other checks, but needs no URL
+
+
+def _print_settings(settings: LayeredSettings, worker: Worker | None, form: str) -> None:
     tables = TriggerTables()
     if worker is None:
         rows = [*(_row(settings, name) for name in SETTINGS), *table_rows(tables, None)]
     else:
-        config_of(worker).flags = flags_source(flags)
         rows = [*_worker_rows(worker, tables), *read_ahead_rows(worker, tables)]
     if form == "json":
         print_json_lines(rows)
@@ -56,9 +77,6 @@ def config(address: str | None, form: str, **flags: object) -> None:
     warnings = read_ahead_hints(settings, tables) if worker is None else worker_warnings(worker, tables)
     for warning in (*warnings, *unknown_variables()):
         echo(f"jmsclient: {warning}", err=True)
-    if worker is not None:
-        check_start(worker)  # after the table, which shows where a refused value comes from
-        config_of(worker).broker_urls(None)  # `explain` shares the other checks, but needs no URL
 
 
 def overridden_by_code(worker: Worker) -> list[str]:

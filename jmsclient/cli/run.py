@@ -64,7 +64,8 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
         logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
         logs.finish()
-        for warning in competing_triggers(config_of(worker).declared()):  # a child has only some of the triggers
+        TriggerTables().refuse_misspelt(config_of(worker).definitions.values())  # a child has only some of the triggers
+        for warning in competing_triggers(config_of(worker).declared()):
             logger_of("worker").warning("%s", warning)
         TriggerTables().log_unused_destinations(config_of(worker).definitions.values())
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):

@@ -52,3 +52,69 @@ def test_check_creates_no_history_file(jmsclient, tmp_path):
     jmsclient.write("app.py", APP.format(settings="in_doubt='park'", parameters=""))
     result = jmsclient("config", "app:worker", "--url", "embedded:", "--history", f"sqlite:{tmp_path}/new.db")
     assert (result.returncode, result.stderr, list(tmp_path.glob("new.db*"))) == (0, "", [])
+
+
+FAULTY = """
+from jmsclient import Retry, Router, TriggerOptions, Worker
+
+worker = Worker("embedded:", history="sqlite:history.db")
+
+@worker.trigger("orders", suspend_after=0, order_by=True, transacted=True, concurency=2, resolver=lambda order: None)
+def book(order: str, second: str): ...
+
+@worker.trigger("topic:///prices", suspend_after=0, batch="many", retry=-1, selector="a ==")
+def quote(prices: list[str]): ...
+
+@worker.trigger("orders")
+def book_again(order: str): ...
+
+@worker.trigger("nonsense:///x")
+def lost(order: str): ...
+
+router = Router()
+
+@router.trigger("refunds", on_error="ignore")
+def refund(order: str): ...
+
+worker.include(router)
+"""
+TABLES = """
+[triggers.refunds]
+timout = 1
+lease = "long"
+max_deliveries = 0
+resolver = "missing:function"
+"""
+
+
+def test_one_run_lists_every_independent_refusal_once(jmsclient):
+    jmsclient.write("app.py", FAULTY)
+    jmsclient.write("jmsclient.toml", TABLES)
+    result = jmsclient("config", "app:worker")
+    expected = [
+        "trigger 'orders': trigger() has no setting concurency=",
+        "trigger 'orders': handler",
+        "triggers 'orders', 'topic:///prices': suspend_after=0",
+        "trigger 'orders': order_by=True conflicts with transacted=True",
+        "trigger 'orders': resolver=",
+        "trigger 'topic:///prices': retry=-1",
+        "trigger 'topic:///prices': batch='many'",
+        "trigger 'topic:///prices': selector",
+        "trigger 'topic:///prices' has a durable history",
+        "trigger 'orders' is declared twice",
+        "nonsense:///x",
+        "trigger 'refunds': on_error='ignore'",
+        "there is no setting 'timout'",
+        "triggers.refunds.lease in jmsclient.toml: expected",
+        "trigger 'refunds': max_deliveries=0",
+        "missing:function cannot be imported",
+    ]
+    lines = result.stderr.splitlines()
+    assert [text for text in expected if sum(text in line for line in lines) != 1] == [], result.stderr
+    assert (result.returncode, len(lines)) == (2, len(expected)), result.stderr
+
+
+def test_refusals_before_a_failed_import_are_listed_too(jmsclient):
+    jmsclient.write("app.py", APP.format(settings="retry=-1", parameters="") + "import missing_module")
+    result = jmsclient("config", "app:worker")
+    assert (result.returncode, "retry=-1" in result.stderr, "missing_module" in result.stderr) == (2, True, True)

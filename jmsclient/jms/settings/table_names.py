@@ -40,10 +40,9 @@ def is_uri_of(value: TableValue, destination: Destination) -> bool:
     return named.address == destination.address and all(getattr(named, name) == getattr(destination, name) for name in given)
 
 
-def is_misspelling_of(value: TableValue, destination: Destination) -> bool:
-    """Return whether an exact NAME is one edit away from the destination's name or address, whatever their case."""
+def is_misspelling_of(value: TableValue, *names: str) -> bool:
+    """Return whether an exact NAME is one edit away from one of the names, whatever their case."""
     spell = as_variable_name if value.from_environment else str.upper
-    names = (destination.name, destination.address)
     return "*" not in value.pattern and any(_is_one_edit(spell(value.pattern), spell(name)) for name in names)
 
 
