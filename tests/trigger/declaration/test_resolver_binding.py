@@ -87,7 +87,7 @@ def test_name_chooses_the_request_and_other_parameters_keep_their_defaults(decod
 @pytest.mark.parametrize("name", ["first", "request"])
 @pytest.mark.parametrize("annotation", ["OnlyTyping", "PayRequest", "PayRequest | None"])
 def test_annotation_that_only_type_checkers_import_is_refused_with_the_advice_to_import_it(annotation, name):
-    with pytest.raises(ConfigurationError, match="is not defined.*import that name at run time") as refusal:
+    with pytest.raises(ConfigurationError, match=r"is not defined.*import that name at run time") as refusal:
         bind_resolver(taking(annotation, name), None, None)
     assert "name the first one" not in str(refusal.value)
 
