@@ -55,7 +55,7 @@ class LossMarks:
 
         Only the first script call after a loss reports a change. Other processes detect the loss by its new time.
         """
-        now, change, lost_at, is_alarm, stamp, generation = header
+        now, change, lost_at, is_alarm, stamp, generation = header[:6]
         mark = self[key]
         if lost_at not in mark.loss_times:
             self._report(mark, change, lost_at)

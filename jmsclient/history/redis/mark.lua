@@ -8,7 +8,7 @@
 --   o   the mark's origin: the time at which it got this field, which therefore changes only if the server is emptied
 --   e   the time at which a running trigger found that the origin had changed
 --   hT  'held' or 'resumed', for the trigger T after that time (hold.lua)
---   p   a placeholder that is rewritten before the wait for a parked message's replica
+--   p   a placeholder that is rewritten before the wait for a replica
 --   wN  a write stamp: the time of the latest write by the processes that chose the number N
 -- Replication keeps the order of writes. So a server that has a process's latest stamp has all its entries, unless they expired,
 -- were evicted or were deleted on purpose. The remaining fields matter only if replicas confirm writes:

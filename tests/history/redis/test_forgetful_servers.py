@@ -168,7 +168,7 @@ def park(history, id_):
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.rule("TR-51")
-def test_only_parking_waits_for_a_replica_and_only_briefly(start_redis):
+def test_parking_waits_briefly_for_a_replica_and_a_claim_does_not(start_redis):
     primary, replica = start_pair(start_redis)
     with open_history(primary.url) as history, open_history(replica.url) as copy:
         history.claim("orders", "1")
