@@ -26,7 +26,10 @@ LATEST_DUE = 253_370_764_800.0
 """The latest Unix time at which a message can be due: the start of the year 9999."""
 
 Row = tuple[int, str, bytes]
-"""A message's position in its queue, its key (empty if it has none) and its envelope. Positions are never reused."""
+"""A message's position in its queue, its key (empty if it has none) and its envelope.
+
+Positions are never reused, and a later message of the same trigger has a higher one, also in another queue.
+"""
 
 
 class OutboxQueue(NamedTuple):
@@ -108,6 +111,10 @@ class OutboxStore(ABC):
     @abstractmethod
     def destinations(self, trigger: str) -> list[str]:
         """List the destinations that have waiting messages. Cheap enough to poll."""
+
+    def all_destinations(self, trigger: str) -> list[str]:
+        """List the destinations that have waiting or refused messages. A relay calls this for each batch with keys."""
+        return [backlog.destination for backlog in self.backlog(trigger)]
 
     def in_use(self, triggers: Collection[str]) -> list[str]:
         """Return the members of `triggers` that may have unsent messages of any kind. Cheap enough to poll, even for many."""

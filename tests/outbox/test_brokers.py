@@ -8,12 +8,14 @@ from uuid import uuid4
 import pytest
 
 from jmsclient import ConfigurationError, Delivery, Queue, Worker, WorkerOptions, connect
+from jmsclient.cli.main import main
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history, sql_tables
 from jmsclient.history.commands import Complete
 from jmsclient.history.notices import HEARTBEATS
-from jmsclient.history.outbox import OutboxQueue
+from jmsclient.history.outbox import BATCH_MESSAGES, OutboxQueue
 from jmsclient.jms.connection import core_of
-from jmsclient.outbox.brokers import brokers_of
+from jmsclient.operations.refused_messages import refusals_in
+from jmsclient.outbox.brokers import brokers_of, with_brokers
 from jmsclient.outbox.records import new_content, to_record
 from jmsclient.outbox.relay import Relay
 from jmsclient.worker.stranded_messages import StrandedMessageCheck
@@ -75,14 +77,81 @@ def test_key_keeps_its_order_if_older_messages_record_other_addresses(history, u
         assert [message.text for message in receive("answers", 3)] == ["1", "2", "3"]
 
 
-def test_refused_message_without_addresses_holds_back_its_key(history, url, receive):
-    queue = OutboxQueue("quotes", store(history, "1", key="Ada").destination)
-    [(position, _, _)] = history.outbox.take(queue, "relay", 60)
-    history.outbox.settle(queue, "relay", [], {position: "too large"})
+def texts(messages):
+    return [message.text for message in messages]
+
+
+def store_refused(history, text, *brokers, key):
+    """Store a message that another replica's relay has marked as refused."""
+    queue = OutboxQueue("quotes", store(history, text, *brokers, key=key).destination)
+    [(position, _, _)] = history.outbox.take(queue, "old replica", 60)
+    history.outbox.settle(queue, "old replica", [], {position: "too large"})
+
+
+@pytest.mark.slow_except(1)
+@pytest.mark.parametrize("has_addresses", [False, True])
+def test_refusal_under_another_url_holds_back_its_key(history, url, receive, has_addresses):
+    store_refused(history, "1", *[url, "zone:1"] * has_addresses, key="Ada")
+    store_refused(history, "another broker's", "south:1", key="Grace")
     store(history, "2", url, key="Ada")
     store(history, "3", url, key="Grace")
     with create_worker(url, history):
-        assert [message.text for message in receive("answers", 1)] == ["3"]
+        assert texts(receive("answers", 1)) == ["3"]
+
+
+@pytest.mark.slow_except(1)
+def test_key_keeps_its_order_while_replicas_with_two_urls_take_turns(history, url, receive):
+    for number in range(6):
+        store(history, str(number), url, *["zone:1"] * (number % 2), key="Ada")
+    with create_worker(url, history):
+        assert texts(receive("answers", 6)) == list("012345")
+
+
+@pytest.mark.slow
+def test_refusal_in_an_old_replica_during_the_deploy_holds_back_its_key(history, url, broker, receive):
+    store(history, "first", url, key="Ada")
+    with Relay(history.outbox, core_of(broker).transport, "quotes", brokers=[url]):
+        assert texts(receive("answers", 1)) == ["first"]
+        old_queue = OutboxQueue("quotes", with_brokers("queue:///answers", [url, "zone:1"]))
+        wait_until(lambda: history.outbox.take(old_queue, "old replica", 60) is not None)
+        store(history, "1", url, "zone:1", key="Ada")
+        [(position, _, _)] = history.outbox.take(old_queue, "old replica", 60)
+        store(history, "2", url, key="Ada")
+        store(history, "while it is being sent", url, key="Grace")
+        assert texts(receive("answers", 1)) == ["while it is being sent"]
+        history.outbox.settle(old_queue, "old replica", [], {position: "too large"})
+        store(history, "after its refusal", url, key="Grace")
+        assert texts(receive("answers", 1)) == ["after its refusal"]
+
+
+@pytest.mark.slow
+def test_key_keeps_its_order_behind_more_than_one_batch_under_another_url(history, url, receive):
+    texts_in_order = [*map(str, range(BATCH_MESSAGES)), "Ada 1", "Ada 2"]
+    contents = [new_content(Queue("answers"), text, {}) for text in texts_in_order[:-1]]
+    records = [to_record(Queue("answers"), content, content.body()[:3], brokers=[url, "zone:1"]) for content in contents]
+    history.exchange([Complete(trigger="quotes", id="many", token="t", outgoing=records)])
+    store(history, "Ada 2", url, key="Ada")
+    with create_worker(url, history):
+        assert texts(receive("answers", len(texts_in_order))) == texts_in_order
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [(["retry", "UUID"], "1234"), (["retry", "--all"], "1234"), (["drop", "UUID"], "234"), (["drop", "--all", "--yes"], "234")],
+)
+def test_messages_under_the_new_url_follow_once_the_refusal_is_resolved(database_url, url, receive, command, expected):
+    with open_history(database_url) as history:
+        history.outbox.prepare()
+        store_refused(history, "1", url, "zone:1", key="Ada")
+        [refusal] = refusals_in(history.outbox)
+        for text in "234":
+            store(history, text, url, key="Ada")
+        with create_worker(url, history):
+            wait_until(lambda: any(backlog.held == 2 for backlog in history.outbox.backlog("quotes")))
+            arguments = [word.replace("UUID", refusal.uuid) for word in command]
+            assert not main(["outbox", *arguments, "--database", database_url])
+            assert texts(receive("answers", len(expected))) == list(expected)
 
 
 @pytest.mark.parametrize(

@@ -138,6 +138,9 @@ class SqlOutbox(OutboxStore):
     def destinations(self, trigger: str) -> list[str]:
         return self._destinations(trigger, "waiting")
 
+    def all_destinations(self, trigger: str) -> list[str]:
+        return sorted({*self.destinations(trigger), *self._destinations(trigger, "refused")})
+
     def in_use(self, triggers: Collection[str]) -> list[str]:
         return [trigger for trigger in self.triggers() if trigger in triggers]
 
@@ -173,7 +176,7 @@ class SqlOutbox(OutboxStore):
 
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
         backlogs = []
-        for destination in sorted({*self.destinations(trigger), *self._destinations(trigger, "refused")}):
+        for destination in self.all_destinations(trigger):
             key = self._key(trigger, destination)
             waiting, age = self._size_and_age(key, "waiting")
             refused, _ = self._size_and_age(key, "refused")

@@ -15,7 +15,7 @@ from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey, digest
 from jmsclient.operations.console.polled_query import MAX_TTL, MIN_TTL
 from jmsclient.operations.console.text import Json, as_text, short_name
-from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in
+from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in, release_followers
 from jmsclient.outbox.brokers import brokers_of, without_brokers
 from jmsclient.worker.stranded_messages import by_trigger_and_broker, describe_stranded, is_stranded, relaying_workers
 
@@ -161,3 +161,4 @@ def resolve_refusals(
         else:
             refusal.resolve(retry=retry)
             yield key, None
+    release_followers(set(selected.values()) - unreadable)
