@@ -313,28 +313,5 @@ def test_listener_commits_and_rolls_back_its_own_message(session: Session, put: 
     assert received == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
 
 
-def test_message_whose_listener_raised_is_part_of_the_transaction(
-    session: Session, put: Put, remaining_messages: RemainingMessages
-) -> None:
-    """The next message is delivered, and the application decides whether to commit or roll back (Jakarta Messaging 8.7)."""
-    put("a", "b", "c")
-    received: list[tuple[str | None, int]] = []
-
-    def listen(message: Message) -> None:
-        received.append((message.text, message.delivery_count))
-        if message.text == "a":
-            raise ValueError("not this one")
-        if len(received) == 2:
-            session.rollback()
-        if message.text == "c":
-            session.commit()
-
-    session.create_consumer("Q", listener=listen)
-    wait_until(lambda: len(received) == 5)
-    assert received == [("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 1)]
-    session.close()
-    assert remaining_messages() == []
-
-
 def url_of(connection: Connection) -> str:
     return str(connection._core.urls)

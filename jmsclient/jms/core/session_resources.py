@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock, Duration, Wakeup
@@ -18,7 +19,7 @@ from jmsclient.jms.core.session_guard import SessionGuard
 from jmsclient.jms.receiving.acknowledgement import UnacknowledgedMessages, checked_mode
 from jmsclient.jms.receiving.redelivery_timer import HeldBack
 from jmsclient.options import AcknowledgeMode, check_seconds
-from jmsclient.transport.contract import Receiver
+from jmsclient.transport.contract import Arrival, Receiver
 
 
 class SessionWakeup(Wakeup):
@@ -43,6 +44,15 @@ class SessionWakeup(Wakeup):
         return self._receiving.wait(timeout)
 
 
+@dataclass(slots=True)
+class OpenTransaction:
+    """What a TRANSACTED session has received in one transaction. The session replaces this object when the transaction ends."""
+
+    messages: int = 0
+    highest_delivery_count: int = 0
+    is_committed: bool = False
+
+
 class SessionResources:
     """A session's settings, its transport session, and the messages that it has yet to settle."""
 
@@ -59,9 +69,10 @@ class SessionResources:
         self.unacknowledged = UnacknowledgedMessages()
         self.held_back: HeldBack = {}
         """The messages that the client holds until their redelivery delay is over."""
+        self.open_transaction = OpenTransaction()
         self.rollback_only = False
-        """Whether the transaction must roll back, because an interrupted receive may have added a message that the application
-        never saw.
+        """Whether the transaction must roll back, because a listener raised, or because an interrupted receive may have added a
+        message that the application never saw.
         """
         self.lingering: tuple[tuple[Intake, Receiver], ...] = ()
         """The receivers of closed consumers, which stay open for unsettled messages or an open transaction (IF-9)."""
@@ -85,6 +96,13 @@ class SessionResources:
     def request_deadline(self) -> float | None:
         """Return the monotonic deadline for a request to the broker that starts now."""
         return self.clock.deadline(self.request_timeout)
+
+    def enlist(self, arrival: Arrival) -> None:
+        """Record that a message is about to be accepted in the open transaction."""
+        self.transport_session.enlist(arrival)
+        transaction = self.open_transaction
+        transaction.messages += 1
+        transaction.highest_delivery_count = max(transaction.highest_delivery_count, arrival.delivery_count)
 
     def wait_for_requeue(self) -> None:
         """Wait until the broker has requeued the released messages. If messages were requested before that, they could overtake the

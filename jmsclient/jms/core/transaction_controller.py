@@ -1,7 +1,7 @@
 """Commits and rolls back a TRANSACTED session.
 
 Each message is accepted into the transaction before it is delivered. A commit or rollback inside a listener therefore covers the
-current message, which also stays in the transaction if the listener raises. Rules IF-14, IF-28, IF-40.
+current message. Rules IF-14, IF-28, IF-40.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.jms.core.session_consumers import SessionConsumers
-from jmsclient.jms.core.session_resources import SessionResources
+from jmsclient.jms.core.session_resources import OpenTransaction, SessionResources
 
 
 class TransactionController:
@@ -79,7 +79,7 @@ class TransactionController:
         if session.rollback_only:
             yield from run_uninterrupted(background.call, as_steps(self._rollback))
             raise TransactionRolledBackError(
-                "an exception interrupted a receive, so this transaction may hold an unseen message; "
+                "an exception interrupted a receive or a listener, so this transaction may hold an unprocessed message; "
                 "all its messages will be redelivered"
             )
         try:
@@ -87,6 +87,7 @@ class TransactionController:
                 yield from run_uninterrupted(background.call, self._send_commit())
             else:
                 yield from as_steps(session.transport_session.commit, session.request_deadline())
+            session.open_transaction.is_committed = True
         except (TransactionRolledBackError, ConnectionLostError) as error:
             yield from run_uninterrupted(background.call, self._after_broker_rollback())
             if isinstance(error, TransactionRolledBackError):
@@ -95,7 +96,7 @@ class TransactionController:
         except RequestTimeoutError as error:
             raise TransactionInDoubtError(f"the broker did not answer the commit in time: {error}") from error
         finally:
-            self._notify_consumers()
+            self._transaction_ended()
 
     def _send_commit(self) -> WaitSteps[None]:
         """Send the commit to the broker. This is a generator, so its deadline starts only when the background executor runs it."""
@@ -121,7 +122,7 @@ class TransactionController:
             delay = session.redelivery_delay if can_delay else 0.0
             yield from as_steps(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
             session.rollback_only = False
-            self._notify_consumers()
+            self._transaction_ended()
         yield from self._close_lingering()
 
     def _after_broker_rollback(self) -> WaitSteps[None]:
@@ -131,7 +132,8 @@ class TransactionController:
             self._consumers.release_buffered()
             self._session.rollback_only = False
 
-    def _notify_consumers(self) -> None:
+    def _transaction_ended(self) -> None:
+        self._session.open_transaction = OpenTransaction()
         for consumer in self._consumers:
             consumer.feed.transaction_ended()
 

@@ -118,7 +118,7 @@ class ConsumerFeed:
         elif not arrival.settled:
             self._accepting = True
             if self.transacted:
-                self.session.transport_session.enlist(arrival)
+                self.session.enlist(arrival)
             if self.batcher is None:
                 arrival.receiver.accept(arrival)
             else:

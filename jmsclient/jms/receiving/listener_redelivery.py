@@ -18,14 +18,14 @@ from jmsclient.transport.contract import RETRY, Arrival, Outcome, Verb
 
 
 class ListenerRedelivery:
-    """Releases the failed messages of one listener. `retry` runs on the dispatcher, and the other methods in the background.
+    """Releases the failed messages of one listener. The public methods run on the dispatcher, and the others in the background.
 
     `limit_hold_time` and `update_delivery` are the session's methods, which `ConsumerOwner` describes.
     """
 
     def __init__(self, feed: ConsumerFeed, limit_hold_time: Callable[[float], float], update_delivery: Callable[[], None]) -> None:
         self.paused = False
-        """Whether delivery to the listener is paused until a held message is released."""
+        """Whether delivery to the listener is paused until a held message is released, or a `pause` ends."""
         self.keeping_order = False
         """Whether fetching is suspended, so that no later message overtakes the message whose redelivery is delayed."""
         self._session = feed.session
@@ -46,6 +46,16 @@ class ListenerRedelivery:
             self._session.background.call(lambda: self._hold(arrival, delay, keep_order=keep_order))
         else:
             self._intake.settle((arrival,), Outcome(verb=Verb.RETRY, back_off=delay) if delay else RETRY)
+
+    def pause(self, delay: float) -> None:
+        """Call the listener no earlier than in `delay` seconds, because a rollback has returned its message at once."""
+        if delay:
+            self.paused = True
+            self._session.background.post_at(self._session.clock.monotonic() + delay, self._resume)
+
+    def _resume(self) -> None:
+        self.paused = False
+        self._session.wakeup.wake()
 
     def _hold(self, arrival: Arrival, delay: float, *, keep_order: bool) -> None:
         if keep_order:
