@@ -2,10 +2,11 @@
 
 import django
 from django.conf import settings
+from django.core.handlers.base import BaseHandler
 from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
-from jmsclient import events
+from jmsclient import ConfigurationError, events
 
 sqlite = {"ENGINE": "django.db.backends.sqlite3"}
 settings.configure(
@@ -30,7 +31,26 @@ with DjangoHistory() as history:
             archive.execute("DELETE FROM orders")
     except OperationalError:
         print("not an outage")
-for alias in ("default", "archive"):
-    print(alias)
-    with transaction.atomic(alias):
-        outbox.send("orders", "tea")
+
+
+def send():
+    outbox.send("orders", "tea")
+
+
+def run_view(name, view):
+    try:
+        view()
+    except ConfigurationError:
+        name += " refused"
+    with connections["default"].cursor() as cursor:
+        print(name, cursor.execute("SELECT count(*) FROM jmsclient_outbox").fetchone()[0])
+
+
+run_view("default", transaction.atomic("default")(send))
+run_view("archive", transaction.atomic("archive")(send))
+run_view("cancel", transaction.atomic("archive")(lambda: outbox.cancel("17")))
+run_view("both", transaction.atomic("default")(transaction.atomic("archive")(send)))
+connections["archive"].settings_dict["ATOMIC_REQUESTS"] = True
+run_view("request", BaseHandler().make_view_atomic(send))
+connections["default"].settings_dict["ATOMIC_REQUESTS"] = True
+run_view("on_commit", BaseHandler().make_view_atomic(lambda: transaction.on_commit(send)))

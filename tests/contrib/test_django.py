@@ -137,10 +137,19 @@ def test_project_that_an_older_release_migrated_on_mysql_gets_the_tables(mysql):
     assert execute(mysql, "SHOW TABLES LIKE 'jmsclient%'") == []
 
 
-def test_writes_outside_the_transaction_are_logged_once_and_their_errors_are_no_outage():
+def test_handlers_write_to_another_database_is_logged_once_and_a_send_in_its_transaction_is_refused():
     output = run(sys.executable, Path(__file__).with_name("django_two_databases.py"))
     in_handlers = ["SELECT", "INSERT", "warned archive", "DELETE", "not an outage"]
-    assert output.splitlines() == [*in_handlers, "default", "archive", "warned archive"]
+    in_views = [
+        "default 1",
+        "archive refused 1",
+        "cancel refused 1",
+        "both 2",
+        "request refused 2",
+        "warned archive",
+        "on_commit 3",
+    ]
+    assert output.splitlines() == [*in_handlers, *in_views]
 
 
 def post_order(port, number):
