@@ -61,7 +61,6 @@ def test_untrusted_text_is_escaped_and_truncated_in_logs(caplog: pytest.LogCaptu
 def test_library_gets_loggers_only_through_events_module() -> None:
     root = Path(__file__).parents[1]
     allowed = {
-        "jmsclient/contrib/alembic/autogenerate.py",
         "jmsclient/events.py",
         "jmsclient/testing/fixture/crash_search.py",
     }  # crash_search.py silences the loggers temporarily

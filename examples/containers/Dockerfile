@@ -1,6 +1,6 @@
 # Built from the root of the repository, because jmsclient is installed from there.
 FROM python:3.13-slim AS build
-COPY pyproject.toml README.md LICENSE jmsclient_pytest.py /src/
+COPY pyproject.toml README.md LICENSE jmsclient_alembic.py jmsclient_pytest.py /src/
 COPY jmsclient /src/jmsclient
 COPY backends /src/backends
 RUN python -m venv /venv \

@@ -74,7 +74,7 @@ def shell(server, tmp_path):
     """Yield a function that starts a script in a copy of the example, with a new environment. It writes to the file `log`."""
     for name in ("jmsclient", "backends", "examples"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__", "payments"))
-    for name in ("pyproject.toml", "README.md", "jmsclient_pytest.py"):
+    for name in ("pyproject.toml", "README.md", "jmsclient_alembic.py", "jmsclient_pytest.py"):
         shutil.copy(ROOT / name, tmp_path)
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("JMSCLIENT_", "PYTHONPATH"))}

@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[2]
 @cache
 def source_texts() -> dict[str, str]:
     """Return the text of each module by its path, such as `jmsclient/clock.py`."""
-    paths = [*(ROOT / "jmsclient").rglob("*.py"), *(ROOT / "backends").rglob("*.py"), ROOT / "jmsclient_pytest.py"]
+    paths = [*(ROOT / "jmsclient").rglob("*.py"), *(ROOT / "backends").rglob("*.py"), *ROOT.glob("jmsclient_*.py")]
     return {path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in sorted(paths)}
 
 

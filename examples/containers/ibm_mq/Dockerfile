@@ -7,7 +7,7 @@ RUN apt-get update \
 
 FROM runtime AS build
 RUN apt-get update && apt-get install -y --no-install-recommends maven
-COPY pyproject.toml README.md LICENSE jmsclient_pytest.py /src/
+COPY pyproject.toml README.md LICENSE jmsclient_alembic.py jmsclient_pytest.py /src/
 COPY jmsclient /src/jmsclient
 COPY backends /src/backends
 RUN python -m venv /venv \

@@ -1,4 +1,4 @@
-"""Alembic support. Import this package in `env.py`, so that autogenerate leaves the history and outbox tables alone."""
+"""Alembic support. Before Alembic 1.18, import this package in `env.py`, so that autogenerate leaves our tables alone."""
 
 from jmsclient.contrib.alembic import autogenerate
 from jmsclient.contrib.alembic.operations import create_tables, drop_tables
