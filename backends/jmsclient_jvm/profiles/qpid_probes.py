@@ -10,12 +10,21 @@ import jpype
 
 from jmsclient.destination import Destination
 from jmsclient.transport.brokers import misread_selectors
-from jmsclient.transport.brokers.artemis_queues import TEMPORARY_NAME, LinkRole, SubscriptionAsQueueError, check_by_probing
+from jmsclient.transport.brokers.artemis_queues import (
+    SEPARATOR,
+    TEMPORARY_NAME,
+    LinkRole,
+    SubscriptionAsQueueError,
+    check_by_probing,
+    is_known_subscription,
+    is_other_kind,
+)
 from jmsclient_jvm.profiles.base import ActiveMqBroker
 
 _ARTEMIS_CODE: Final = re.compile(r"AMQ\d{6}")
 _CLASSIC_TEMPORARY_PREFIX: Final = "temp-queue://"
 _BROKER_J_TEMPORARY_PREFIX: Final = "TempQueue"
+_NO_MESSAGES: Final = "1 = 0"
 
 
 def is_artemis(session: Any) -> bool | None:
@@ -60,8 +69,25 @@ def _temporary_name(session: Any) -> str:
 
 def check_through_qpid(session: Any, destination: Destination, *, check_addresses: bool) -> None:
     """Raise NotAQueueError unless the destination is known to be a queue, because Qpid JMS always states a sender's kind."""
-    if not check_by_probing(destination, partial(_refusal, session), find_queue=lambda _: None, check_addresses=check_addresses):
+
+    def probe(role: LinkRole, name: str) -> str:
+        return _subscriber_refusal(session, destination) if role == "subscribe" else _refusal(session, role, name)
+
+    if not check_by_probing(destination, probe, find_queue=lambda _: None, check_addresses=check_addresses):
         raise SubscriptionAsQueueError.of(destination)
+
+
+def _subscriber_refusal(session: Any, destination: Destination) -> str:
+    """Return why `ADDRESS::QUEUE` admits no topic's consumer. Raise SubscriptionAsQueueError if its bare name shows a subscription.
+
+    This client cannot browse a topic, and the close of a consumer starts a queue's auto-delete. So that consumer comes last.
+    """
+    address, _, name = destination.name.partition(SEPARATOR)
+    if is_other_kind(refusal := _refusal(session, "subscribe", address)):
+        return refusal
+    if is_known_subscription(partial(_refusal, session), name):
+        raise SubscriptionAsQueueError.of(destination)
+    return _refusal(session, "subscribe", destination.name)
 
 
 def _refusal(session: Any, role: LinkRole, name: str) -> str:
@@ -69,7 +95,7 @@ def _refusal(session: Any, role: LinkRole, name: str) -> str:
         if role == "send":
             session.createProducer(session.createQueue(name)).close()
         elif role == "subscribe":
-            session.createConsumer(session.createTopic(name)).close()
+            session.createConsumer(session.createTopic(name), None if SEPARATOR in name else _NO_MESSAGES).close()
         else:
             browser = session.createBrowser(session.createQueue(name))
             try:

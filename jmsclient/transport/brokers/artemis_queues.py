@@ -121,11 +121,11 @@ def _check_unlisted_on_other_address(destination: Destination, probe: Probe, *, 
     address, _, name = destination.name.partition(SEPARATOR)
     if check_addresses:
         check_address(destination, name)  # a consumer with a wildcard names its queue like its address
-    elif not _reaches(address, name) and _is_known_subscription(probe, name):
+    elif not _reaches(address, name) and is_known_subscription(probe, name):
         raise SubscriptionAsQueueError.of(destination)
 
 
-def _is_known_subscription(probe: Probe, name: str) -> bool:
+def is_known_subscription(probe: Probe, name: str) -> bool:
     """Return whether a queue's bare name shows a subscription. It shows nothing unless an address of that name can be created."""
     sender_refusal = probe("send", name)
     browser_refusal = probe("browse", name)

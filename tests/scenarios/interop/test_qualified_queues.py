@@ -4,13 +4,15 @@ import json
 import secrets
 import subprocess
 import sys
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
 
 from jmsclient import AcknowledgeMode, InvalidDestinationError, Queue, Worker, connect
 from jmsclient.message import MessageKind, PlainContent
-from tests.support.brokers.artemis import VISITOR
+from tests.support.brokers.artemis import VISITOR, Artemis
+from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, QPID_JMS_CLIENT, fetch, jvm_url
 from tests.support.waiting import wait_until
 
@@ -39,11 +41,15 @@ with jmsclient.connect(sys.argv[1], request_timeout=120) as connection:
 """
 
 
+def qpid_jms_url(artemis):
+    factory = {"factory": "org.apache.qpid.jms.JmsConnectionFactory", "set.remoteURI": f"amqp://127.0.0.1:{artemis.port}"}
+    return jvm_url(artemis, {"classpath": fetch(QPID_JMS_CLIENT), **factory})
+
+
 @pytest.fixture(scope="module", params=["amqp", "amqp-visitor", "core-visitor", "qpid_jms"])
 def url(request, artemis):
     if request.param == "qpid_jms":
-        factory = {"factory": "org.apache.qpid.jms.JmsConnectionFactory", "set.remoteURI": f"amqp://127.0.0.1:{artemis.port}"}
-        return jvm_url(artemis, {"classpath": fetch(QPID_JMS_CLIENT), **factory})
+        return qpid_jms_url(artemis)
     url = artemis.url.replace(artemis.user, VISITOR, 1) if "visitor" in request.param else artemis.url
     return f"{url.replace('amqp:', 'artemis:', 1)}?classpath={fetch(ARTEMIS_CLIENT)}" if "core" in request.param else url
 
@@ -79,6 +85,26 @@ def test_send_is_stored_or_refused_and_creates_no_other_queue(url, artemis):
         for (case, (is_stored, _, other)), address, outcome in zip(CASES.items(), addresses, done.stdout.split(), strict=True):
             depths = {address.target: int(is_stored)} | ({address.name: 0} if other else {})
             assert (outcome, address.depths()) == ("stored" if is_stored else "refused", depths), case
+
+
+class QuicklyDeleting(Artemis):
+    def prepare(self):
+        super().prepare()
+        self.edit_settings({"<address-settings>": "<address-queue-scan-period>100</address-queue-scan-period><address-settings>"})
+
+
+@pytest.mark.slow
+def test_check_through_qpid_jms_leaves_an_auto_delete_subscription(tmp_path_factory):
+    settings = SUBSCRIPTION | {"auto-delete": True, "auto-delete-delay": 0, "auto-delete-message-count": -1}
+    with contextmanager(started)(QuicklyDeleting, tmp_path_factory) as artemis, connect(artemis.url) as connection:
+        *checked, used = (Address(connection, settings | more, None) for more in ({}, ON_FIRST_USE, {}))
+        for address in checked:
+            connection.send(f"topic:///{address.name}", "kept")
+        done = python("-c", SEND, qpid_jms_url(artemis), *(address.full_name for address in checked * 2))
+        assert done.stdout.split() == ["refused"] * 4, done.stderr
+        connection.create_session().create_consumer(f"topic:///{used.full_name}").close()
+        wait_until(lambda: not used.depths())
+        assert [address.depths() for address in checked] == [{address.target: 1} for address in checked]
 
 
 def test_without_the_check_of_addresses_a_routed_send_is_stored_and_a_subscription_is_refused(url, artemis):
