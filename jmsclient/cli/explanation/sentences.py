@@ -104,7 +104,7 @@ class Sentence(Enum):
         Consequence.PAUSES,
     )
     INTERRUPTED = "After InDoubtError, timeouts or cut connections, {message} {fate}."
-    INTERRUPTED_PAUSES = "A timeout or a cut connection also pauses the trigger until {resumption}.", Consequence.PAUSES
+    INTERRUPTED_PAUSES = "A plain TimeoutError or ConnectionError also pauses the trigger until {resumption}.", Consequence.PAUSES
     OTHER_ERROR = "After other errors, {message} {fate}."
     NOT_RETRIED = "No retry is set, so {message} {fate}."
     BATCH_FAILS = "An error fails the whole batch.", Consequence.SHARED

@@ -731,7 +731,7 @@ PROOFS: dict[Sentence, tuple[Provocation, ...]] = {
     Sentence.INTERRUPTED: (report_doubt, interrupt, partial(interrupt, error=ConnectionResetError)),
     Sentence.INTERRUPTED_PAUSES: (pause_after_interruption,),
     Sentence.OTHER_ERROR: (fail_without_retry,),
-    Sentence.NOT_RETRIED: (partial(fail_without_retry, error=ConnectionError),),
+    Sentence.NOT_RETRIED: (partial(fail_without_retry, error=ConnectionRefusedError),),
     Sentence.BATCH_FAILS: (fail_batch,),
     Sentence.BATCH_SPLITS: (fail_batch,),
     Sentence.DOUBT_REPORTED: (report_doubt,),

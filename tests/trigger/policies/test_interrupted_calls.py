@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from jmsclient import Delivery, HandlerTimeoutError, Message, Retry, Status, TransientError, TriggerOptions, Worker
+from jmsclient import Delivery, HandlerTimeoutError, Message, NoEffectError, Retry, Status, TransientError, TriggerOptions, Worker
 from jmsclient.message.dead_letter import REASON
+from jmsclient.trigger.state.doubt_notes import note_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-57")
@@ -74,9 +75,41 @@ def test_call_is_retried_if_that_is_safe_or_wanted(jms, error, settings):
 
 
 @pytest.mark.parametrize("settings", [{}, {"retry": 0}, {"retry": Retry(5, on=TransientError)}])
-def test_timeout_that_no_retry_could_repeat_is_an_ordinary_failure(jms, settings):
+def test_timeout_is_parked_although_no_retry_could_repeat_it(jms, settings):
     _, calls = run_failing_once(jms, TimeoutError(), **settings)
-    assert (calls, [letter.properties[REASON] for letter in jms.dead_letters]) == (["17"], ["handler_failed"])
+    assert (calls, len(jms.in_doubt), jms.dead_letters) == (["17"], 1, [])
+
+
+def caused(error, cause):
+    error.__cause__ = cause
+    return error
+
+
+@pytest.mark.parametrize("settings", [BREAKER, {}, {"retry": 5}, {"retry": Retry(5, on=KeyError)}, {"transacted": True}])
+@pytest.mark.slow_except(2)
+def test_wrapped_timeout_is_parked_with_its_text_and_suspends_nothing(jms, settings):
+    worker, calls = run_failing_once(jms, caused(ValueError("no answer"), TimeoutError()), **settings)
+    (parked,) = worker.triggers["orders"].declaration.history.list_parked("queue:///orders")
+    assert (calls, parked.reason, note_of(parked).text) == (["17"], "timeout", "ValueError: no answer")
+    assert (jms.dead_letters, worker.triggers["orders"].state) == ([], "enabled")
+
+
+@pytest.mark.parametrize(
+    ("error", "settings", "runs", "reasons"),
+    [
+        (ValueError(), {"on_error": "acknowledge"}, 1, []),
+        (ValueError(), {"retry": Retry(5, on=ValueError)}, 2, []),
+        (ValueError(), {"retry": Retry(0, on=ValueError)}, 1, ["handler_failed"]),
+        (ValueError(), {"retry": 5, "on_error": "redeliver"}, 2, []),
+        (ValueError(), {"in_doubt": "run"}, 1, ["handler_failed"]),
+        (TransientError(), {"retry": 5}, 2, []),
+        (NoEffectError(), {}, 1, ["handler_failed"]),
+    ],
+)
+@pytest.mark.slow_except(2)
+def test_wrapped_timeout_is_an_ordinary_error_if_the_program_says_so(jms, error, settings, runs, reasons):
+    _, calls = run_failing_once(jms, caused(error, TimeoutError()), **settings)
+    assert (len(calls), jms.in_doubt, [letter.properties[REASON] for letter in jms.dead_letters]) == (runs, [], reasons)
 
 
 @pytest.mark.parametrize(
