@@ -28,6 +28,11 @@ FAILED_AT: Final = f"{PREFIX}failed_at"
 FAILED_RUN: Final = f"{PREFIX}failed_run"
 COPY_REFUSED: Final = f"{PREFIX}copy_refused"
 
+IN_DOUBT: Final = "in_doubt: "
+"""The prefix of the reason of a message whose handler may have done its work."""
+SEND_REFUSED: Final = f"{IN_DOUBT}send_refused"
+"""The reason of a message whose handler has finished, but whose outgoing messages were refused."""
+
 ORIGIN_PROPERTIES: Final = (ORIGINAL_DESTINATION, SERVICE, TRIGGER, SUBSCRIPTION)
 """The properties that decide where a retry sends the message. They are removed wherever a sender may have written them."""
 
@@ -70,6 +75,11 @@ class DeadLetterRecord:
         }
         values.setdefault("subscription", values.get("stream_subscription"))
         return cls(**values)
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a requeue may repeat the handler's work."""
+        return (self.reason or "").startswith(IN_DOUBT)
 
     @property
     def has_reused_id(self) -> bool:

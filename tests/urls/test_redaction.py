@@ -10,7 +10,7 @@ from jmsclient import Worker
 from jmsclient.errors import JmsClientError
 from jmsclient.history import SqlHistory, open_history
 from jmsclient.transport.registry import parse_failover_urls
-from jmsclient.urls.redaction import redact
+from jmsclient.urls.redaction import hide_secrets, redact
 from jmsclient_amqp.connection.settings import parse_endpoint
 
 SECRETS = ["hush", *(f"hush{mark}hush" for mark in [*"@/?#&;,:=% )[\n", "://", "?x=", "&x="])]
@@ -96,3 +96,25 @@ def test_driver_error_does_not_reveal_connection_string():
 )
 def test_url_without_secrets_is_not_redacted(url):
     assert redact(url) == url
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("500 Server Error for url: http://maps.test/geo?q=1&key=S3", "500 Server Error for url: http://maps.test/geo?***"),
+        ("Max retries exceeded with url: /geo?key=S3 (Caused by it)", "Max retries exceeded with url: /geo?*** (Caused by it)"),
+        ("error '500' for url 'https://ada:S3@maps.test/?k=it's' now", "error '500' for url 'https://***@maps.test/?***' now"),
+        ("no postgresql://ada:S/3@x@db/shop", "no postgresql://***@db/shop"),
+        ("no https://S3@maps.test/geo?S3", "no https://***@maps.test/geo?***"),
+        ("no https://ada:S3…", "no https://***…"),
+        ("no https://maps.test/#access=S3", "no https://maps.test/#***"),
+        ("control characters: '/geo?q=1 Main Street&key=S3' (found)", "control characters: '/geo?*** Main Street&***' (found)"),
+        ("no host=db password=S3 port=1", "no host=db password=*** port=1"),
+        ("Illegal header value b'Bearer sk_live_S3\\n'", "Illegal header value b'Bearer ***\\n'"),
+        ("is order 17 paid? state=unknown, ask ada@example.com", None),
+        ("404 for https://shop.test:8443/users/ada@example.com", None),
+        ("Basic authentication is missing, and/or? R&D says #1", None),
+    ],
+)
+def test_error_text_loses_only_its_secrets(text, expected):
+    assert hide_secrets(text) == hide_secrets(hide_secrets(text)) == (expected or text)
