@@ -42,4 +42,4 @@ def test_oversized_value_fails_only_its_own_message(start_redis):
         with worker:
             assert sorted(replies.receive(30).body for _ in range(3)) == ["x", "xx", "xxx"]
             dead_letter = dead_letters.receive(30)
-    assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ("2000000", "history_refused")
+    assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ("2000000", "in_doubt: send_refused")

@@ -101,7 +101,8 @@ def test_refused_send_in_transacted_batch_redelivers_other_messages(shop, interr
     shop.order(*["first bad"] * 3)
     with shop.worker("batch", batch=3, batch_wait=0.05, transacted=True):
         wait_until(lambda: shop.completed() == 3)
-    assert [letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")] == ["m1"]
+    (letter,) = shop.backend.waiting("DLQ")
+    assert (letter.properties()["uuid"], letter.properties()["JMS_jmsclient_reason"]) == ("m1", "in_doubt: send_refused")
     assert shop.bodies("first") == shop.bodies("bad") == ["m0", "m2"]
 
 
