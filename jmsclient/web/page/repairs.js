@@ -3,7 +3,7 @@
 import { promptForDestination } from "./dialogs.js";
 import { button, h } from "./elements.js";
 import { openReason, performAction } from "./server.js";
-import { otherServiceWarning } from "./words.js";
+import { otherServiceWarning, pluralize } from "./words.js";
 
 const CONSEQUENCES = {
 	dead_letter: {
@@ -18,6 +18,16 @@ const CONSEQUENCES = {
 	},
 };
 
+/** Perform a retry. If the server leaves dead letters that are In Doubt, offer to retry them too. */
+async function retryAskingAboutDoubt(action, confirmation) {
+	const response = await performAction(action, confirmation);
+	if (!response?.left_in_doubt) return response;
+	const title = `Left ${pluralize(response.left_in_doubt, "message")} In Doubt. Retry anyway?`;
+	const text = "Their handlers may have done their work, which a retry would repeat. Check your own data first.";
+	const on = action.on?.filter((key) => !response.done.includes(key));
+	return performAction({ ...action, on, in_doubt: true }, { title, yes: "Retry anyway", text });
+}
+
 /** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
     unless it is in another service's group. */
 export function repairButtons(state, selection, name, { bulk = false, disabled = false, group = openReason() } = {}) {
@@ -26,15 +36,15 @@ export function repairButtons(state, selection, name, { bulk = false, disabled =
 	const warned = (text) => `${warning} ${text}`.trim();
 	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
 	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text: warned(text) });
-	const retry = () => performAction({ act: "retry", ...selection }, (bulk || warning) && confirmation("Retry", texts.retry));
+	const retry = () => retryAskingAboutDoubt({ act: "retry", ...selection }, (bulk || warning) && confirmation("Retry", texts.retry));
 	const drop = () => performAction({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
 	async function redirect() {
 		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
 		const action = { act: "retry", ...selection, to };
-		const missing = to && (await performAction(action))?.missing;
+		const missing = to && (await retryAskingAboutDoubt(action))?.missing;
 		if (!missing) return;
 		const text = "No consumer may read the messages there, so check the name.";
-		performAction({ ...action, yes: true }, { title: `The broker has no queue ${missing}. Use it anyway?`, yes: "Use it", text });
+		retryAskingAboutDoubt({ ...action, yes: true }, { title: `The broker has no queue ${missing}. Use it anyway?`, yes: "Use it", text });
 	}
 	return h(
 		"div",

@@ -1,0 +1,60 @@
+"""Forgets the history keys of dead letters that an operator drops, so that the producer's resend runs (TR-70.9).
+
+The key is forgotten before the dead letter is deleted. If the deletion then fails, a requeue and a resend still run only once.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from jmsclient.errors import HistoryDataError
+from jmsclient.history.commands import Command, Forget
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.message import Message
+from jmsclient.operations.dead_letters import record_of
+from jmsclient.trigger.sending.dead_letters import dead_letter_id
+from jmsclient.trigger.state.work_item import readable_body_hash, separate_id
+
+Key = tuple[str, str]
+
+
+def has_key_to_forget(message: Message) -> bool:
+    """Return whether a history has recorded the dead letter's failure. An In Doubt message keeps its key, as it may have run."""
+    record = record_of(message)
+    return bool(record.trigger and record.failed_run) and not record.is_in_doubt and dead_letter_id(message) is not None
+
+
+def forget_keys(history: DocumentHistory, messages: Iterable[Message], by: str) -> None:
+    """Forget each key whose entry still shows the dead letter's own failed run. Raises HistoryUnavailableError."""
+    by_trigger: dict[str, list[tuple[Key, Message]]] = defaultdict(list)
+    for message in filter(has_key_to_forget, messages):
+        if key := dead_letter_id(message):
+            by_trigger[str(record_of(message).trigger)].append((key, message))
+    for trigger, letters in by_trigger.items():
+        with suppress(HistoryDataError):  # any sender can write a name that the store cannot have
+            others = _forget_own_entries(history, trigger, letters, by)
+            _forget_own_entries(history, trigger, [(_separate_key(key, message), message) for key, message in others], by)
+
+
+def _forget_own_entries(
+    history: DocumentHistory, trigger: str, letters: Sequence[tuple[Key, Message]], by: str
+) -> list[tuple[Key, Message]]:
+    """Forget the entries that these dead letters have left. Return the letters whose key may belong to another body."""
+    commands: list[Command] = []
+    others = []
+    entries = history.lookup_many(trigger, [key for key, _ in letters]) if letters else []
+    for (key, message), entry in zip(letters, entries, strict=True):
+        if entry is not None and entry.is_left_by(str(record_of(message).failed_run)):
+            commands.append(Forget(trigger=trigger, id=key[0], source=key[1], token="", by=by))
+        elif entry is not None and entry.body_hash is not None:
+            others.append((key, message))
+    if commands:
+        history.exchange(commands)
+    return others
+
+
+def _separate_key(key: Key, message: Message) -> Key:
+    """Return the key under which a message has run if its id was reused (TR-47)."""
+    return separate_id(key[0], readable_body_hash(message.content)), "id_reused"
