@@ -41,7 +41,7 @@ class Forwarder:
         self._rolls_back = rolls_back
         self._uncommitted = 0
         self._output = session.create_producer("OUT")
-        session.create_consumer("Q", listener=self)
+        self.consumer = session.create_consumer("Q", listener=self)
 
     def __call__(self, message: Message) -> None:
         self.calls.append(message.text)
@@ -145,3 +145,22 @@ def test_commit_after_a_failed_rollback_publishes_nothing(connection, session, p
     put("!a", "b")
     Forwarder(session, failures=1)
     assert texts(connection, "OUT", 2) == ["!a", "b"]
+
+
+def test_listener_pauses_before_a_message_is_tried_again(clocked_connection, clock, put, monkeypatch):
+    monkeypatch.setattr(failure_tracker, "INITIAL_REDELIVERY_DELAY", 5.0)
+    put("!a")
+    with clocked_connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+        forwarder = Forwarder(session, failures=2)
+        wait_until(lambda: forwarder.consumer._core.listener_delivery.redelivery.paused)
+        assert forwarder.calls == ["!a"] * 2
+        wait_until(lambda: clock.advance(5.0) or len(forwarder.calls) == 3)
+
+
+def test_message_stays_with_the_listener_if_no_queue_takes_dead_letters(connection, session, put):
+    connection._core.transport.error_destination = None
+    if connection.capabilities.administration:
+        connection.administration.create_queue("Q", redelivery_limit=-1, error_destination=None)
+    put("!a")
+    Forwarder(session, failures=2 * listener_rollback.MAX_FAILURES)
+    assert texts(connection, "OUT", 1) == ["!a"]
