@@ -1,5 +1,6 @@
 """An election neither purges a queue nor leaves messages behind, whatever the broker lets a replica find out."""
 
+import json
 import secrets
 import threading
 from contextlib import ExitStack, contextmanager
@@ -28,6 +29,7 @@ ADDRESS_SETTINGS = """<address-setting match="purging.#"><default-purge-on-no-co
  <address-setting match="rebalancing.#"><default-group-rebalance>true</default-group-rebalance></address-setting>
  <address-setting match="pausing.#"><default-group-rebalance>true</default-group-rebalance>
  <default-group-rebalance-pause-dispatch>true</default-group-rebalance-pause-dispatch></address-setting>
+ <address-setting match="tidy.#"><auto-delete-queues>true</auto-delete-queues></address-setting>
  <address-setting match="ungrouped.#"><default-group-buckets>0</default-group-buckets></address-setting>"""
 ROLES_WITH_GROUPS = {
     "": [None, None],
@@ -112,6 +114,25 @@ def test_purging_artemis_queue_gets_no_election(purging_artemis, replicas):
     url, queue = purging_artemis.administrator_url, new_name("purging.")
     assert [replicas.start(url, queue).role for _ in range(2)] == [None, None]
     replicas.assert_stop_loses_nothing(url, queue)
+
+
+@pytest.mark.parametrize("is_automatic", [False, True])
+def test_standby_keeps_a_consumer_on_a_queue_with_its_own_auto_delete(purging_artemis, replicas, is_automatic):
+    url, queue = purging_artemis.administrator_url, new_name()
+    settings = {"auto-created": is_automatic, "auto-delete": True, "auto-delete-message-count": -1}
+    with connect(url) as connection:
+        definition = {"name": queue, "routing-type": "ANYCAST", "auto-create-address": True, **settings}
+        connection.administration._control.call("broker", "createQueue", json.dumps(definition))
+        assert [replicas.start(url, queue).role for _ in range(2)] == ["active", "standby"]
+        assert connection.administration.statistics(queue).consumers_current == 2
+    replicas.assert_stop_loses_nothing(url, queue)
+
+
+def test_queue_that_its_address_deletes_only_when_empty_keeps_its_count(purging_artemis, replicas):
+    url, queue = purging_artemis.administrator_url, new_name("tidy.")
+    assert [replicas.start(url, queue).role for _ in range(2)] == ["active", "standby"]
+    with connect(url) as connection:
+        assert connection.administration._control.read(f"queue.{queue}", "autoDelete", "consumerCount") == [True, 1]
 
 
 def test_hand_over_does_not_purge_a_queue_that_the_user_may_not_inspect(purging_artemis, replicas):
