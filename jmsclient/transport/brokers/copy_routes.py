@@ -22,4 +22,6 @@ def copy_route(destination: Destination, capabilities: Capabilities) -> Destinat
     if not capabilities.destination_properties or type(destination) not in (Queue, Topic):
         return destination
     kept = {name: value for name, value in destination.properties if name.lower() not in _HEADER_PROPERTIES}
-    return replace(destination, properties=kept | _WITH_HEADER if capabilities.reply_rule == "ibm_mq" else kept)
+    if capabilities.reply_rule == "ibm_mq":
+        kept |= _WITH_HEADER
+    return replace(destination, properties=tuple(kept.items()))
