@@ -391,6 +391,28 @@ def test_durable_subscription_keeps_messages_until_unsubscribe(connection: Conne
     session.unsubscribe(name)
 
 
+@pytest.mark.parametrize("no_local", [False, True])
+def test_reopened_subscription_keeps_its_backlog(connection: Connection, url: str, topic: str, no_local: bool) -> None:
+    if not supports(connection, "durable_subscriptions", "selectors"):
+        return
+    session = connection.create_session()
+    definition = {"topic": topic, "name": f"sub-{secrets.token_hex(4)}", "selector": " a IS NULL ", "no_local": no_local}
+    if no_local and "Broker-J" in connection.metadata.provider_name:
+        with pytest.raises(UnsupportedFeatureError, match="keeps no messages"):
+            session.create_durable_consumer(**definition)
+        return
+    session.create_durable_consumer(**definition).close()
+    with jmsclient.connect(url) as other:
+        other.send(topic, "kept")
+    if supports(connection, "verifies_subscriptions"):
+        for change in ({"selector": "a  IS NULL"}, {"selector": None}, {"no_local": not no_local}):
+            with pytest.raises(JmsClientError, match="would delete its waiting messages|keeps no messages"):
+                session.create_durable_consumer(**definition | change)
+    with session.create_durable_consumer(**definition) as consumer:
+        assert bodies(consumer, 1) == ["kept"]
+    session.unsubscribe(definition["name"])
+
+
 def test_shared_subscription_delivers_each_message_once(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     name = f"shared-{secrets.token_hex(4)}"

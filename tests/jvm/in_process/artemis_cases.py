@@ -3,12 +3,23 @@
 import os
 import time
 import uuid
+from functools import partial
 from urllib.parse import unquote, urlsplit
 
 import jpype
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, ResourceAllocationError, Worker, WorkerOptions, connect
+from jmsclient import (
+    ConfigurationError,
+    Delivery,
+    InvalidSelectorError,
+    Message,
+    ResourceAllocationError,
+    Worker,
+    WorkerOptions,
+    connect,
+)
+from jmsclient.transport.brokers import misread_selectors
 from jmsclient.trigger.sending import send_queue
 from jmsclient_jvm.profiles.activemq import ArtemisProfile
 from jmsclient_jvm.profiles.base import FULL_PREFETCH
@@ -21,6 +32,35 @@ URL = os.environ["JVM_URL"]
 @pytest.fixture
 def name():
     return f"q{uuid.uuid4().hex}"
+
+
+@pytest.mark.parametrize(
+    ("method", "options"),
+    [("create_durable_consumer", {}), ("create_durable_consumer", {"no_local": True}), ("create_shared_durable_consumer", {})],
+)
+def test_changed_subscription_is_refused_and_keeps_its_backlog(name, method, options):
+    definition = {"topic": f"topic:///{name}", "name": "billing", "selector": " JMSPriority>1 OR a ", **options}
+    with connect(URL, client_id=name) as connection, connect(URL) as other:
+        subscribe = getattr(connection.create_session(), method)
+        subscribe(**definition).close()
+        other.send(f"topic:///{name}", "450")
+        for change in ({"selector": "JMSPriority > 1 OR a"}, {"topic": f"topic:///{name}2"}, *[{"no_local": False}] * len(options)):
+            with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
+                subscribe(**definition | change)
+        assert subscribe(**definition).receive(TIMEOUT).text == "450"
+
+
+def test_subscription_that_compares_properties_is_refused_unless_it_exists(name, caplog, monkeypatch):
+    with connect(URL) as connection:
+        subscribe = partial(connection.create_session().create_shared_durable_consumer, f"topic:///{name}", name, "a<>b")
+        with pytest.raises(InvalidSelectorError, match="a IS NOT NULL"):
+            subscribe()
+        with monkeypatch.context() as patch:
+            patch.setattr(misread_selectors, "reword", lambda selector, _: selector)  # as in 0.18.0
+            subscribe().close()
+        connection.send(f"topic:///{name}", "450", properties={"a": 1, "b": 2})
+        assert subscribe().receive(TIMEOUT).text == "450"
+    assert "misreads a comparison" in caplog.text
 
 
 def test_worker_adopts_a_subscription_with_the_client_id_of_its_factory(name):
