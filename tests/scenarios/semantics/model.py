@@ -15,6 +15,8 @@ from tests.scenarios.semantics.cases import Case, Mode, ReceiveStyle, SourceKind
 INITIAL_BACKOFF = 0.1
 """Seconds before redelivery after a listener's second failure. The delay then doubles up to `MAX_BACKOFF` (IF-12)."""
 MAX_BACKOFF = 10.0
+SHARED_ROLLBACK_PAUSE = 1.0
+"""Seconds for which a listener pauses after its exception has rolled back several messages (IF-12)."""
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,9 @@ class ModelMessage:
     delayed: bool
     """Whether the message was delayed, so that other messages may have overtaken it."""
     count: int = 0
+    has_failed: bool = False
+    shares_transaction: bool = False
+    """Whether the transaction of its latest delivery has other messages, and has not committed."""
 
 
 class Model:
@@ -134,6 +139,7 @@ class Model:
             return
         self.waiting.remove(message)
         message.count += 1
+        message.shares_transaction = bool(self.unacknowledged)
         if not (
             self._acknowledges_automatically and self._case.style is ReceiveStyle.RECEIVE
         ):  # `receive` has already acknowledged it (IF-39)
@@ -163,6 +169,8 @@ class Model:
         CLIENT mode also acknowledges all earlier messages. In AUTO and DUPS_OK, the call affects only a loop's message (IF-39).
         """
         if self._case.mode is Mode.TRANSACTED:
+            for message in self.unacknowledged:
+                message.shares_transaction = False
             self.unacknowledged.clear()
         elif self.last in self.unacknowledged and (
             self._case.style is ReceiveStyle.ITERATE or not self._acknowledges_automatically
@@ -180,14 +188,16 @@ class Model:
     def fail(self) -> None:
         """Record that the application raised an exception.
 
-        A listener's message is redelivered with a growing delay (IF-12), unless it is in a transaction or was taken (IF-39).
+        A listener's message is redelivered with a growing delay (IF-12), unless it was taken (IF-39). A transaction rolls back.
         Without a listener, the exception closes the session.
         """
         if self._case.style is not ReceiveStyle.LISTEN:
             self.close(raised=True)
         elif self._case.taken:
             self.unacknowledged.clear()
-        elif self._case.mode is not Mode.TRANSACTED and self.last is not None and self.last in self.unacknowledged:
+        elif self._case.mode is Mode.TRANSACTED:
+            self._roll_back_failed_call()
+        elif self.last is not None and self.last in self.unacknowledged:
             message = self.last
             backoff = min(INITIAL_BACKOFF * 2 ** (message.count - 2), MAX_BACKOFF) if message.count > 1 else 0.0
             self._release([message], backoff)
@@ -195,6 +205,19 @@ class Model:
                 message.delayed = True  # buffered messages are delivered first
             else:
                 self._paused_until = self._now() + backoff  # order is kept (IF-16)
+
+    @property
+    def may_fail(self) -> bool:
+        """Whether the model covers an exception now. It omits a second failure in a transaction, which may end the message."""
+        is_transacted_listener = self._case.mode is Mode.TRANSACTED and self._case.style is ReceiveStyle.LISTEN
+        return not (is_transacted_listener and self.last is not None and self.last.has_failed)
+
+    def _roll_back_failed_call(self) -> None:
+        assert self.last is not None
+        self.last.has_failed = True
+        self.recover()
+        if self.last.shares_transaction:
+            self._paused_until = self._now() + SHARED_ROLLBACK_PAUSE
 
     def close(self, *, raised: bool = False) -> None:
         """Record that the consumer and its session were closed and replaced.

@@ -93,6 +93,8 @@ class Walk(RuleBasedStateMachine):
     @rule(operation=st.sampled_from([ModelHarness.finish, ModelHarness.fail, ModelHarness.close]))
     def finish_message(self, operation: Callable[[ModelHarness], None]) -> None:
         self.busy = False
+        if operation is ModelHarness.fail and not self.require_harness().model.may_fail:
+            operation = ModelHarness.finish
         operation(self.require_harness())
 
     def teardown(self) -> None:
