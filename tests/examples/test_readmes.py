@@ -68,7 +68,7 @@ def test_demo_and_acceptance_run_in_a_fresh_clone(tmp_path):
     with closing(ReadmeShell(tmp_path, "README.md", {})) as shell:
         assert "2699" in shell.run("make demo")
         url = f"embedded:?store={tmp_path}/broker.db&attach=yes"
-        shell.variables |= {"URL": url, "QUEUES": "A,B,C", "SCENES": "duplicates_run,history_is_new,outbox_relays"}
+        shell.variables |= {"URL": url, "QUEUES": "A,B,C", "SCENES": "duplicates_run,first_deliveries_run,outbox_relays"}
         assert "4 passed, 0 failed, 0 not applicable" in shell.run("make acceptance")
 
 
