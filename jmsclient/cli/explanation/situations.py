@@ -13,6 +13,7 @@ from jmsclient.destination import ReadAheadAllowed, ReadAheadClosePolicy, Topic
 from jmsclient.errors import HandlerTimeoutError, MessageFormatError
 from jmsclient.trigger.declaration.binding import can_send, is_async, takes_body
 from jmsclient.trigger.declaration.spec import Declaration
+from jmsclient.trigger.doubts import EVERY_POLICY
 from jmsclient.trigger.election.eligibility import needs_one_replica, settings_obstacle
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.policies.resolver import doubts_duplicates
@@ -39,6 +40,8 @@ def _sender_repeats(subject: Subject) -> Iterator[Statement]:
         yield say(Sentence.REPEAT_ELSEWHERE, Risk(Mark.TWICE, "history"))
     if trigger.options.body_check:
         yield Statement(Sentence.REPEAT_CHANGED, fates.in_doubt(subject))
+    elif trigger.options.body_check is None and trigger.id_from is None:
+        yield Statement(Sentence.REPEAT_CHANGED, fates.in_doubt(subject, forbids=EVERY_POLICY))
     if trigger.doubts_running_copies:
         yield Statement(Sentence.REPEAT_WHILE_RUNNING, fates.in_doubt(subject))
 

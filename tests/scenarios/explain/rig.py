@@ -345,7 +345,9 @@ class Rig:
     def _doubting_a_new_history(self) -> Any:
         """Treat the new process's history as a real worker does. The fixture would let it stand for one with a past."""
         create = TriggerRecordKeeper.__init__
-        return patch.object(TriggerRecordKeeper, "__init__", lambda *arguments, is_isolated: create(*arguments, is_isolated=False))
+        return patch.object(
+            TriggerRecordKeeper, "__init__", lambda *values, **named: create(*values, **named | {"is_isolated": False})
+        )
 
     def release(self) -> None:
         self._released.set()

@@ -162,6 +162,7 @@ def test_job_that_is_put_back_is_reported_once(jms, events, handler, settings):
         ({"id_from": lambda message: message.text}, "jobs", "17"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:the test has not read these dead letters")  # here, some copies do return with a known uuid
 def test_send_that_may_run_is_not_reported_as_put_back(jms, events, settings, queue, uuid):
     worker = Worker(history="memory:")
 

@@ -31,6 +31,8 @@ class GatedHistory(MemoryHistory):
     It refuses to complete the id in `lost`, as if the lease had been lost.
     """
 
+    reads_body_hashes = True
+
     def __init__(self, kind: type[Command]) -> None:
         super().__init__()
         self.blocked, self.opened = threading.Event(), threading.Event()

@@ -48,7 +48,7 @@ def test_new_message_runs_once_and_duplicate_is_only_acknowledged(backend: Scrip
         ran.append(body)
 
     with worker:
-        backend.deliver(Q, [Message("a", properties={"uuid": "1"}), Message("again", properties={"uuid": "1"})])
+        backend.deliver(Q, [Message("a", properties={"uuid": "1"}), Message("a", properties={"uuid": "1"})])
         backend.deliver(Q, [Message("b", properties={"uuid": "2"})])
         wait_until(lambda: len(backend.settlements) == 3)
         assert counters(worker).duplicate == 1

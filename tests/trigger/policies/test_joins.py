@@ -187,12 +187,12 @@ def test_or_join_runs_every_message(backend: ScriptedBackend) -> None:
 
     with worker:
         backend.deliver(A, part("a", "1"))
-        backend.deliver(B, [part("b", "2", None), part("again", "1")])
+        backend.deliver(B, [part("b", "2", None), part("a", "1")])
         wait_until(lambda: len(backend.settlements) == 3)
         assert worker.triggers[J].counters["duplicate"] == 1  # all destinations of the join share one history
         assert worker.triggers[J].disable() == 0
         assert (backend.demand(A), backend.demand(B)) == (0, 0)
-    assert sorted(ran) in (["a", "b"], ["again", "b"])
+    assert sorted(ran) == ["a", "b"]
 
 
 @pytest.mark.rule("TR-63")

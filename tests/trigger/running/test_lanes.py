@@ -232,7 +232,7 @@ def test_copy_is_rechecked_at_once_if_the_original_finishes_before_the_historys_
         history.before_reply = finish_original
         backend.deliver(queues[0], Message("first", properties={"uuid": "1"}))
         wait_until(lambda: ran)
-        backend.deliver(queues[1], Message("copy", properties={"uuid": "1"}))
+        backend.deliver(queues[1], Message("first", properties={"uuid": "1"}))
         wait_until(lambda: trigger.counters["duplicate"] == 1)  # without advancing the clock
         wait_until(lambda: not any(backend.unsettled(queue) for queue in queues))
         assert trigger.counters["in_progress"] == 1
