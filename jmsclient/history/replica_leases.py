@@ -53,6 +53,10 @@ class Lease:
     """The number of messages that the holder has finished."""
     running: Sequence[int] = ()
     """The fingerprints of the holder's oldest running messages, which some brokers still show to a browser."""
+    servers: Sequence[str] = ()
+    """A hash of each server in the holder's URL."""
+    other_servers: Sequence[str] = ()
+    """The hashes of the servers that have proved to belong to other brokers, which have a source of the same name."""
 
 
 class StoredLease(NamedTuple):

@@ -6,16 +6,27 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.history import Replace, open_history
-from jmsclient.history.replica_leases import Lease, LeaseWrite, lease_id, read_leases, write_leases
+from jmsclient.history.replica_leases import Lease, LeaseWrite, read_leases, write_leases
+from jmsclient.trigger.election.lease_scope import LeaseScope
 
 pytestmark = pytest.mark.rule("TR-71")
 
 STORED = (
     b'{"owner":"host:7","holder":"a","state":"offered","term":2,"is_sole_consumer":true,"other_consumers":0,"has_groups":false,'
-    b'"has_successor":true,"follows_failures":false,"is_on_trial":false,"awaits_messages":false,"finished":9,"running":[5]}'
+    b'"has_successor":true,"follows_failures":false,"is_on_trial":false,"awaits_messages":false,"finished":9,"running":[5],'
+    b'"servers":["s"],"other_servers":["o"]}'
 )
 LEASE = Lease(
-    owner="host:7", holder="a", state="offered", term=2, is_sole_consumer=True, has_successor=True, finished=9, running=[5]
+    owner="host:7",
+    holder="a",
+    state="offered",
+    term=2,
+    is_sole_consumer=True,
+    has_successor=True,
+    finished=9,
+    running=[5],
+    servers=["s"],
+    other_servers=["o"],
 )
 
 
@@ -34,7 +45,7 @@ def test_lease_is_written_in_its_pinned_form(history):
 
 
 def test_id_of_a_lease_is_pinned():
-    assert lease_id("book", ["broker:5672"], None, "queue:///orders", None, None) == "23ebcc87fa521a9d49413f61090af193"
+    assert LeaseScope("book", ["broker:5672"], None, "queue:///orders", None, None).id == "23ebcc87fa521a9d49413f61090af193"
 
 
 @pytest.mark.parametrize(
@@ -42,11 +53,12 @@ def test_id_of_a_lease_is_pinned():
     [
         (STORED, LEASE),
         (STORED.replace(b'"is_on_trial":false,', b""), LEASE),
+        (STORED.partition(b',"servers"')[0] + b"}", replace(LEASE, servers=(), other_servers=())),
         (STORED[:-1] + b',"later":1}', LEASE),
         (b"\xff", Lease()),
         (b"7", Lease()),
     ],
-    ids=range(5),
+    ids=range(6),
 )
 def test_lease_of_any_release_is_read(history, value, expected):
     history.exchange([Replace(trigger="jmsclient.leases", id="id", source="lease", token="v1", value=value)])

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
-from jmsclient.history.replica_leases import lease_id
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SourceStatus, Transport, TransportSession
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.reconnect.session import PERMANENT_ERRORS
@@ -19,7 +18,9 @@ from jmsclient.trigger.election.eligibility import broker_keeps_order, group_pro
 from jmsclient.trigger.election.gate import ConsumerGate
 from jmsclient.trigger.election.lease_calls import LeaseCalls
 from jmsclient.trigger.election.lease_client import LeaseClient
-from jmsclient.trigger.election.notices import log_blocked
+from jmsclient.trigger.election.lease_scope import LeaseScope
+from jmsclient.trigger.election.lease_search import LeaseSearch
+from jmsclient.trigger.election.notices import log_blocked, log_neighbour
 from jmsclient.trigger.election.replica import Replica
 from jmsclient.trigger.election.rules import may_start_active
 from jmsclient.trigger.election.source import BROKER_TIMEOUT, SourceInspector
@@ -74,6 +75,7 @@ class Election:
         self.gate = ConsumerGate(transport, session, spec, intake, self._wakeup.wake)
         self._is_closing = False
         self._is_blocked = False  # whether the broker has refused the last step's request
+        self._reported_neighbours: set[tuple[str, str | None]] = set()
         self._close_error: JmsClientError | None = None
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-election", daemon=True)
 
@@ -94,8 +96,9 @@ class Election:
         status = self._source.describe(deadline)
         consumers = self._source.rivals(status)
         client.heeds_groups = status is None or self._group_property(status) is not None
+        is_count_doubtful = self._source.is_count_doubtful or client.is_holder_remote
         may_lead = client.outage is None and may_start_active(
-            client.watch, consumers, has_exited=client.has_holder_exited, is_count_doubtful=self._source.is_count_doubtful
+            client.watch, consumers, has_exited=client.has_holder_exited, is_count_doubtful=is_count_doubtful
         )
         is_trial = not may_lead and status is not None and status.needs_consumers is False
         consumer = self.gate.open_consumer(deadline, is_trial=is_trial)
@@ -109,6 +112,7 @@ class Election:
         client.heeds_groups = self.workload.group_property is not None
         self.replica = Replica(name, client, self.gate, self._source, self.workload, self._clock, keeps_consumer=keeps_consumer)
         self.replica.begin(consumers, may_lead=may_lead)
+        self._warn_of_neighbours(client.search)
         return self.gate
 
     def _group_property(self, status: SourceStatus) -> str | None:
@@ -123,21 +127,29 @@ class Election:
         return self.obstacle is None
 
     def _new_client(self) -> LeaseClient:
-        """Return the client of the lease that all replicas with this trigger, broker, source and selector share."""
         candidate = self._candidate
-        spec = self._spec
-        scope = (self._declaration.name, self._servers(), self._broker_name, spec.destination.address, spec.name, spec.selector)
-        client = LeaseClient(lease_id(*scope), candidate.owner, candidate.calls, self._clock)
+        search = LeaseSearch(self._lease_scope(), candidate.calls, self._count_consumers, self._clock)
+        client = LeaseClient(search, candidate.owner, candidate.calls, self._clock)
         client.heeds_groups = self.workload.group_property is not None
         return client
 
-    def _servers(self) -> list[str]:
-        urls = self._candidate.urls
+    def _lease_scope(self) -> LeaseScope:
+        spec, urls = self._spec, self._candidate.urls
+        scope = LeaseScope(self._declaration.name, [], self._broker_name, spec.destination.address, spec.name, spec.selector)
         if urls is None:
-            return []
+            return scope
         if self._transport.in_process and not any("store" in endpoint.parameters for endpoint in urls.endpoints):
-            return [self._candidate.owner, *broker_servers(urls)]  # no other process can reach this broker
-        return broker_servers(urls) or sorted(map(str, urls.endpoints))
+            return scope._replace(servers=broker_servers(urls), process=self._candidate.owner)
+        return scope._replace(servers=broker_servers(urls) or sorted(map(str, urls.endpoints)))
+
+    def _count_consumers(self) -> int | None:
+        return self._source.rivals(self._source.describe(self._clock.deadline(BROKER_TIMEOUT)))
+
+    def _warn_of_neighbours(self, search: LeaseSearch) -> None:
+        for scope in search.neighbours:
+            if (scope.trigger, scope.selector) not in self._reported_neighbours:
+                self._reported_neighbours.add((scope.trigger, scope.selector))
+                log_neighbour(search.own, scope)
 
     def start(self, pipeline: Pipeline) -> None:
         """Start renewing or watching the lease."""
@@ -188,6 +200,7 @@ class Election:
                 self._broker_name = self._transport.peer.name
                 replica.restart(self._new_client())
             replica.step()
+            self._warn_of_neighbours(replica.client.search)
         except (HistoryUnavailableError, ConnectionLostError):  # both are reported elsewhere, and the next step tries again
             pass
         except PERMANENT_ERRORS:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
+from itertools import islice
 from typing import Generic, TypeVar
 
 from jmsclient.clock import Clock
@@ -24,17 +25,17 @@ class CombinedCall(Generic[Request]):
         self._function = function
         self._clock = clock
         self._lock = threading.Lock()  # guards `_waiting`
-        self._waiting: list[tuple[Request, SignalSafeFuture[StoredLease | None]]] = []
+        self._waiting: list[tuple[Sequence[Request], SignalSafeFuture[list[StoredLease | None]]]] = []
 
-    def alone(self, request: Request) -> StoredLease | None:
-        """Make a call at once, and return the stored lease. Raises HistoryUnavailableError."""
-        return self._function([request])[0]
+    def alone(self, requests: Sequence[Request]) -> list[StoredLease | None]:
+        """Make a call at once, and return the stored leases. Raises HistoryUnavailableError."""
+        return self._function(requests)
 
-    def together(self, request: Request) -> StoredLease | None:
+    def together(self, requests: Sequence[Request]) -> list[StoredLease | None]:
         """Make a call with the requests that follow within `GATHER_TIME`, and return as `alone` does."""
-        result: SignalSafeFuture[StoredLease | None] = SignalSafeFuture(self._clock)
+        result: SignalSafeFuture[list[StoredLease | None]] = SignalSafeFuture(self._clock)
         with self._lock:
-            self._waiting.append((request, result))
+            self._waiting.append((requests, result))
             is_first = len(self._waiting) == 1
         if is_first:
             self._clock.wakeup().wait(GATHER_TIME)
@@ -45,19 +46,21 @@ class CombinedCall(Generic[Request]):
         with self._lock:
             waiting, self._waiting = self._waiting, []
         try:
-            leases = self._function([request for request, _ in waiting])
+            leases = iter(self._function([request for requests, _ in waiting for request in requests]))
         except Exception as error:  # noqa: BLE001  # each waiting thread raises it
             for _, result in waiting:
                 result.fail(error)
         else:
-            for (_, result), lease in zip(waiting, leases, strict=True):
-                result.set_result(lease)
+            for requests, result in waiting:
+                result.set_result(list(islice(leases, len(requests))))
 
 
 class LeaseCalls:
-    """One worker's reads and writes of the leases in one history."""
+    """One worker's reads and writes of the leases in one history. `trigger_names` are those that its application declares."""
 
-    def __init__(self, history: DocumentHistory, clock: Clock) -> None:
+    def __init__(self, history: DocumentHistory, clock: Clock, trigger_names: Container[str] = ()) -> None:
+        self.board = history.notices
+        self.trigger_names = trigger_names
         self.read = CombinedCall(partial(read_leases, history), clock)
         self.write = CombinedCall(partial(write_leases, history), clock)
         self.elections: set[str] = set()

@@ -10,6 +10,7 @@ from jmsclient.events import emit
 from jmsclient.transport.capabilities import GROUP_ID
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.election.eligibility import group_property
+from jmsclient.trigger.election.lease_scope import LeaseScope
 
 Role = Literal["active", "standby", "shared"]
 """A replica holds the lease, takes no messages, or consumes beside the holder."""
@@ -32,6 +33,26 @@ def log_blocked(trigger: str, error: Exception) -> None:
         f"trigger {display_name(trigger)!r} cannot take its part in the election of its active replica, and keeps trying: {error}"
     )
     emit("trigger", "replica_blocked", text, level=logging.WARNING, trigger=trigger)
+
+
+def log_neighbour(own: LeaseScope, other: LeaseScope) -> None:
+    """Warn that a trigger with a lease of its own consumes the same source."""
+    selector = f"the selector {other.selector!r}" if other.selector else "no selector"
+    text = (
+        f"trigger {display_name(own.trigger)!r} consumes {display_name(own.address)} beside a running trigger "
+        f"{display_name(other.trigger)!r}, which has {selector}. Each elects its own active replica, so the order holds only if "
+        "all messages of a key reach the same one; to change a selector, stop the earlier replicas first"
+    )
+    emit("trigger", "replica_apart", text, level=logging.WARNING, trigger=own.trigger)
+
+
+def log_other_broker(trigger: str, holder: str) -> None:
+    """Warn that a standby no longer waits for a holder with an unrelated URL."""
+    text = (
+        f"trigger {display_name(trigger)!r} no longer stands by for {holder}, which has another URL and seems to use another "
+        "broker, because nobody consumed this queue; the order holds only if each key's messages stay on one of them"
+    )
+    emit("trigger", "replica_apart", text, level=logging.WARNING, trigger=trigger)
 
 
 def log_order_scope(declaration: Declaration, obstacle: str | None, order_property: str | None, *, reads_ahead: bool) -> None:

@@ -4,7 +4,7 @@ import threading
 import time
 
 from jmsclient import Delivery, Done, Retry, TransientError, TriggerOptions, resolved_by
-from tests.acceptance.catalogue import scene
+from tests.acceptance.catalogue import scene, scenes
 from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 EARLY_RESUMES = 25
@@ -71,15 +71,22 @@ def parked_step_holds_its_key_until_its_lookup_finishes_it(stage):
     expect("parked", stage.parked(), [])
 
 
-@scene
-def replicas_keep_the_order_of_a_key(stage):
+@scenes(
+    {
+        "replicas_keep_the_order_of_a_key": {},
+        "replicas_keep_the_order_with_a_respaced_selector": {"selectors": ("customer='Ada'", "customer = 'Ada'")},
+    }
+)
+def expect_order_across_replicas(stage, selectors=(None, None)):
+    if any(selectors):
+        stage.require("selectors")
     runs, released = [], threading.Event()
 
     def book(order: str):
         runs.append(order)
         released.wait(TIMEOUT)
 
-    old, new = (stage.worker(book, concurrency=2, prefetch=2, order_by="customer") for _ in range(2))
+    old, new = (stage.worker(book, concurrency=2, prefetch=2, order_by="customer", selector=selector) for selector in selectors)
     with old:
         if old.triggers[TRIGGER].role is None:
             raise NotApplicable("a queue whose replicas can elect an active one")

@@ -54,7 +54,7 @@ def service(request, tmp_path, redis):
 
 
 class SharedProxy(Proxy):
-    """A proxy whose cuts can spare a client. Replicas must use one URL, because that is part of their lease's name."""
+    """A proxy whose cuts can spare a client. Both replicas use its URL."""
 
     @contextmanager
     def sparing_new_connections(self):

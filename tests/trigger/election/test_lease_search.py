@@ -1,0 +1,254 @@
+"""Replicas whose URL, trigger name or spelling of the selector differs still elect one on each broker."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history.notices import HEARTBEATS, Notice
+from jmsclient.transport.servers import broker_servers
+from jmsclient.trigger.election import election
+from jmsclient.trigger.election.lease_client import LeaseClient
+from jmsclient.trigger.election.lease_search import ANNOUNCE_INTERVAL, ANNOUNCEMENTS
+from jmsclient.trigger.election.replica import Replica
+from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT
+from tests.support.elections import Deployment, describe_sources, replica_of
+
+pytestmark = pytest.mark.rule("TR-71")
+
+FIRST = {"servers": ["localhost:5672"], "selector": "customer='Ada'"}
+CHANGES = {
+    "added_server": {"servers": ["localhost:5672", "standby:5672"]},
+    "loopback": {"servers": ["127.0.0.1:5672"]},
+    "other_address": {"servers": ["balancer:5672"]},
+    "name": {"names": ["enter"]},
+    "everything": {"servers": ["balancer:5672"], "names": ["enter"], "selector": "customer = 'Ada'"},
+}
+each_change = pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+each_broker = pytest.mark.parametrize("status", [{}, {"consumers": None}], ids=["counting", "browsing"])
+
+
+class Board:
+    """Notices that age with the deployment's clock."""
+
+    def __init__(self, clock):
+        self._clock = clock
+        self._posts = {}
+
+    def post(self, subject, name, text, ttl):
+        self._posts[subject, name] = text, self._clock.monotonic(), ttl
+
+    def read(self, subject):
+        posts, now = self._posts.copy(), self._clock.monotonic()
+        return [
+            Notice(name, text, now - at) for (each, name), (text, at, ttl) in posts.items() if each == subject and now < at + ttl
+        ]
+
+
+class Rollout(Deployment):
+    def __init__(self):
+        super().__init__()
+        self.history.notices = Board(self.clock)
+
+    def start(self, name, *arguments, servers=None, **settings):
+        """Start a replica whose URL seems to have these servers."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(election, "broker_servers", lambda urls: servers or broker_servers(urls))
+            return super().start(name, *arguments, **settings)
+
+    def start_as_earlier_release(self, name, **settings):
+        """Start a replica that neither announces its lease nor names its servers in it, and looks for no other."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(LeaseClient, "_update_search", lambda _: False)
+            patch.setattr(LeaseClient, "_with_servers", lambda _, lease: lease)
+            trigger = self.start(name, **settings)
+            client = replica_of(trigger).client
+            client._update_search = lambda: False
+            client._with_servers = lambda lease: replace(lease, servers=())
+        self.history.notices.post(HEARTBEATS, name, json.dumps({"brokers": settings["servers"]}), 600)
+        return trigger
+
+    def second_broker(self):
+        connection = self.connect(f"{self.url}-second")
+        connection.administration.create_queue("orders")
+        return connection
+
+
+@pytest.fixture
+def rollout():
+    with Rollout() as rollout:
+        yield rollout
+
+
+def roles(*triggers):
+    return sorted(trigger.role for trigger in triggers)
+
+
+@each_change
+@pytest.mark.parametrize("start", ["start", "start_as_earlier_release"])
+@pytest.mark.slow_except(1)
+def test_changed_replica_stands_by_until_the_earlier_one_stops(rollout, start, change, caplog):
+    first = getattr(rollout, start)("a", **FIRST)
+    second = rollout.start("b", **FIRST | change)
+    assert (second.role, second.active_replica) == ("standby", first.active_replica)
+    if "names" not in change:  # entries under the old name would need an accepted rename
+        rollout.send(range(3))
+    rollout.run_for(7)
+    rollout.workers["a"].stop()
+    rollout.send([3])
+    rollout.run_until(lambda: ("b", 3) in rollout.runs)
+    assert {name for name, _ in rollout.runs[:-1]} <= {"a"}
+    assert "replica_apart" not in [getattr(record, "event", None) for record in caplog.records]
+
+
+@each_change
+@pytest.mark.slow
+def test_earlier_and_changed_standbys_elect_one_successor(rollout, change):
+    rollout.start_as_earlier_release("a", **FIRST)
+    standbys = [rollout.start_as_earlier_release("b", **FIRST), *(rollout.start(name, **FIRST | change) for name in "cd")]
+    rollout.workers["a"].stop()
+    rollout.run_for(7)
+    assert roles(*standbys) == ["active", "standby", "standby"]
+
+
+@pytest.mark.slow
+def test_successor_holds_both_leases_against_an_earlier_release(rollout):
+    changed = FIRST | CHANGES["added_server"]
+    rollout.start("a", **FIRST)
+    successor = rollout.start("b", **changed)
+    rollout.workers["a"].stop()
+    rollout.run_until(lambda: successor.role == "active" and rollout.consumers() == 1)
+    late = [rollout.start_as_earlier_release("c", **FIRST), rollout.start_as_earlier_release("d", **changed)]
+    rollout.run_for(6)
+    assert (successor.role, roles(*late)) == ("active", ["standby", "standby"])
+
+
+@each_change
+@pytest.mark.slow
+def test_replicas_that_start_together_elect_one(rollout, monkeypatch, change):
+    """The second one starts after the first has searched, and before it takes its lease."""
+    begin, triggers = Replica.begin, []
+
+    def begin_after_the_other(replica, *arguments, **options):
+        monkeypatch.setattr(Replica, "begin", begin)
+        triggers.append(rollout.start("b", **FIRST | change))
+        begin(replica, *arguments, **options)
+
+    monkeypatch.setattr(Replica, "begin", begin_after_the_other)
+    triggers.append(rollout.start("a", **FIRST))
+    assert roles(*triggers) == ["active", "standby"]
+    rollout.run_for(7)
+    assert roles(*triggers) == ["active", "standby"]
+
+
+@pytest.mark.slow
+def test_changed_replica_that_starts_during_an_outage_stands_by_after_it(rollout):
+    first = rollout.start("a", **FIRST)
+    rollout.history.is_down = True
+    second = rollout.start("b", **FIRST | CHANGES["other_address"])
+    rollout.history.is_down = False
+    rollout.run_for(7)
+    assert (first.role, second.role) == ("active", "standby")
+
+
+@pytest.mark.slow
+def test_suspended_replica_hands_over_to_a_changed_one_and_takes_over_again(rollout):
+    first, second = rollout.start("a", **FIRST), rollout.start("b", **FIRST | CHANGES["other_address"])
+    for holder, standby in ((first, second), (second, first)):
+        holder.suspend()
+        rollout.run_until(lambda holder=holder, standby=standby: (holder.role, standby.role) == ("standby", "active"))
+        holder.resume()
+    rollout.run_for(6)
+    assert (first.role, second.role) == ("active", "standby")
+
+
+@pytest.mark.slow
+def test_replica_announces_its_lease_again_after_the_history_has_lost_it(rollout):
+    rollout.start("a", servers=["broker:5672"])
+    for notice in rollout.history.notices.read(ANNOUNCEMENTS):
+        rollout.history.notices.post(ANNOUNCEMENTS, notice.name, "", 0)
+    rollout.clock.advance(ANNOUNCE_INTERVAL)
+    rollout.run_for(3)
+    assert rollout.start("b", servers=["balancer:5672"]).role == "standby"
+
+
+def test_replica_is_active_although_announcements_are_damaged_or_refused(rollout, monkeypatch):
+    def refuse(*_):
+        raise HistoryUnavailableError("no such table")
+
+    for number, text in enumerate(["", "7", "{}", '{"servers": 7}']):
+        rollout.history.notices.post(ANNOUNCEMENTS, str(number), text, 60)
+    assert rollout.start("a").role == "active"
+    monkeypatch.setattr(rollout.history.notices, "post", refuse)
+    assert rollout.start("b", source="returns").role == "active"
+
+
+@pytest.mark.parametrize("selector", [None, "customer IN ('Ada', 'Grace')"])
+def test_triggers_with_different_selectors_both_consume_and_warn(rollout, caplog, selector):
+    assert roles(rollout.start("a", **FIRST), rollout.start("b", **FIRST | {"selector": selector})) == ["active", "active"]
+    assert caplog.text.count("beside a running trigger 'book', which has the selector \"customer='Ada'\"") == 1
+
+
+@pytest.mark.slow
+def test_two_triggers_of_one_application_each_elect_a_replica(rollout):
+    rollout.start("former", names=["post"])
+    rollout.workers["former"].stop()
+    for name in "ab":
+        rollout.start(name, names=["book", "enter"])
+    rollout.run_for(3)
+    assert [roles(*rollout.workers[name].triggers.values()) for name in "ab"] == [["active"] * 2, ["standby"] * 2]
+
+
+@each_broker
+def test_consumer_of_another_program_does_not_delay_a_start(rollout, monkeypatch, status):
+    describe_sources(monkeypatch, **status)
+    rollout.start("a", servers=["broker:5672"])
+    rollout.workers["a"].stop()
+    rollout.enter_context(rollout.connection.create_session().create_consumer("orders"))
+    rollout.clock.advance(4)
+    assert rollout.start("b", servers=["balancer:5672"]).role == "active"
+
+
+# -- two brokers with a queue of the same name ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("obstacle", ["no_count", "other_consumer", "paused_holder", "uncounted_paused_holder"])
+@pytest.mark.slow
+def test_replicas_on_a_second_broker_elect_their_own(rollout, monkeypatch, caplog, obstacle):
+    second_broker = rollout.second_broker()
+    if obstacle in ("no_count", "uncounted_paused_holder"):
+        describe_sources(monkeypatch, consumers=None)
+    if obstacle == "other_consumer":
+        rollout.enter_context(second_broker.create_session().create_consumer("orders", selector="customer = 'Grace'"))
+    if "paused" in obstacle:
+        monkeypatch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
+    first = rollout.start("a")
+    rollout.run_for(2)
+    rollout.send(range(3), connection=second_broker)
+    others = [rollout.start(name, url=f"{rollout.url}-second") for name in "bc"]
+    rollout.run_for(UNCOUNTED_TIMEOUT + 7 if "paused" in obstacle else 12)
+    rollout.run_until(lambda: len(rollout.runs) == 3)
+    assert [order for _, order in rollout.runs] == [0, 1, 2]
+    assert (first.role, roles(*others)) == ("active", ["active", "standby"])
+    assert "seems to use another broker" in caplog.text
+
+
+@each_broker
+@pytest.mark.slow
+def test_replica_takes_its_lease_back_from_a_second_broker(rollout, monkeypatch, status):
+    describe_sources(monkeypatch, **status)
+    second_broker = rollout.second_broker()
+    rollout.start("a")
+    rollout.workers["a"].stop()
+    far = rollout.start("far", url=f"{rollout.url}-second")  # it takes the lease that was just released too
+    near = [rollout.start(name) for name in "bc"]
+    rollout.send([0])
+    rollout.run_until(lambda: rollout.runs)
+    rollout.run_for(7)
+    assert (far.role, roles(*near)) == ("active", ["active", "standby"])
+
+    rollout.workers["far"].stop()
+    assert rollout.start("restarted", url=f"{rollout.url}-second").role == "active"  # the lease has kept what they found out
+    rollout.send([1], connection=second_broker)
+    rollout.run_until(lambda: ("restarted", 1) in rollout.runs)
