@@ -55,9 +55,9 @@ def test_check_creates_no_history_file(jmsclient, tmp_path):
 
 
 FAULTY = """
-from jmsclient import Retry, Router, TriggerOptions, Worker
+from jmsclient import Router, TriggerOptions, Worker
 
-worker = Worker("embedded:", history="sqlite:history.db")
+worker = Worker("embedded:", history="sqlite:history.db", grace=-1)
 
 @worker.trigger("orders", suspend_after=0, order_by=True, transacted=True, concurency=2, resolver=lambda order: None)
 def book(order: str, second: str): ...
@@ -73,7 +73,7 @@ def lost(order: str): ...
 
 router = Router()
 
-@router.trigger("refunds", on_error="ignore")
+@router.trigger("refunds", on_error="ignore", options=TriggerOptions(abandoned="no", monitor_tries=0))
 def refund(order: str): ...
 
 worker.include(router)
@@ -103,6 +103,9 @@ def test_one_run_lists_every_independent_refusal_once(jmsclient):
         "trigger 'topic:///prices' has a durable history",
         "trigger 'orders' is declared twice",
         "nonsense:///x",
+        "grace=-1",
+        "abandoned='no'",
+        "monitor_tries=0",
         "trigger 'refunds': on_error='ignore'",
         "there is no setting 'timout'",
         "triggers.refunds.lease in jmsclient.toml: expected",
