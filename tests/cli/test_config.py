@@ -2,6 +2,8 @@
 
 import pytest
 
+from jmsclient.history import open_history
+
 
 @pytest.mark.parametrize(("namespace", "text"), [("payments", "; also set by"), ("billing", "; overrides")])
 def test_only_a_different_value_is_shown_as_overridden(jmsclient, namespace, text):
@@ -38,7 +40,7 @@ def test_config_refuses_what_run_refuses(jmsclient, settings, parameters, flags)
     jmsclient.write("app.py", APP.format(settings=settings, parameters=parameters))
     config, run = (jmsclient(command, "app:worker", *flags.split()) for command in ("config", "run"))
     assert config.returncode == run.returncode != 0
-    assert config.stderr.splitlines()[-1] == run.stderr.splitlines()[-1]
+    assert config.stderr.splitlines()[0].endswith(run.stderr.splitlines()[-1].removeprefix("jmsclient: "))
     assert "history" in config.stdout
 
 
@@ -121,3 +123,37 @@ def test_refusals_before_a_failed_import_are_listed_too(jmsclient):
     jmsclient.write("app.py", APP.format(settings="retry=-1", parameters="") + "import missing_module")
     result = jmsclient("config", "app:worker")
     assert (result.returncode, "retry=-1" in result.stderr, "missing_module" in result.stderr) == (2, True, True)
+
+
+RENAMED = """
+from jmsclient import Worker
+
+worker = Worker("embedded:", history="sqlite:history.db")
+for queue in ("orders", "refunds"):
+    worker.trigger(queue, name=f"book-{queue}", batch=0)(lambda: None)
+"""
+
+
+def test_renames_and_a_misspelt_table_are_listed_beside_other_refusals(jmsclient):
+    with open_history(f"sqlite:{jmsclient.folder}/history.db") as history:
+        for queue in ("orders", "refunds"):
+            history.complete(f"queue:///{queue}", "17", token="a")
+    jmsclient.write("app.py", RENAMED)
+    jmsclient.write("jmsclient.toml", "triggers.book-order.lease = 5")
+    errors = jmsclient("config", "app:worker").stderr
+    assert [errors.count(text) for text in ("accept-rename", "did you mean book-orders?", "batch=0")] == [2, 1, 1]
+
+
+def test_module_cannot_start_a_refused_worker_while_it_is_imported(jmsclient):
+    start = "\nwith worker:\n    print('has started')"
+    jmsclient.write("app.py", APP.format(settings="suspend_after=0", parameters="") + start)
+    result = jmsclient("config", "app:worker", JMSCLIENT_URL="embedded:shop")
+    assert (result.returncode, "suspend_after=0" in result.stderr, "has started" in result.stdout) == (2, True, False)
+
+
+@pytest.mark.slow
+def test_misspelt_table_is_refused_before_the_processes_of_workers_start(jmsclient):
+    jmsclient.write("app.py", APP.format(settings="", parameters=""))
+    jmsclient.write("jmsclient.toml", "triggers.order.lease = 5")
+    result = jmsclient("run", "app:worker", "--workers", "2", "--url", "embedded:?store=broker.db")
+    assert (result.returncode, "did you mean orders?" in result.stderr) == (2, True)

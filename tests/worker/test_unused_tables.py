@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from jmsclient import Worker
+from jmsclient import ConfigurationError, Worker
 
 
 @pytest.fixture
@@ -63,3 +63,34 @@ def test_start_line_names_the_physical_queues_that_differ(start, monkeypatch, ca
     assert (start(), "runs billing, first (from shard1)" in caplog.text) == ([], True)
     monkeypatch.setenv("JMSCLIENT_DESTINATIONS__BILLING__NAME", "PROD.BILLING")
     assert (start(), "runs billing (from PROD.BILLING), first" in caplog.text) == ([], True)
+
+
+def start_with_trigger_tables(configure, *tables, **variables):
+    configure("".join(f'[triggers."{name}"]\nenabled = true\n' for name in tables), **variables)
+    worker = Worker("embedded:", history=None)
+    worker.trigger("orders")(lambda: None)
+    worker.trigger("shard1", name="first")(lambda: None)
+    with worker:
+        pass
+
+
+@pytest.mark.rule("OP-4")
+@pytest.mark.parametrize(
+    ("tables", "meant"),
+    [(["order"], "orders"), (["Orders", "*"], "orders"), (["queue:///odrers"], "queue:///orders"), (["frist"], "first")],
+)
+def test_misspelt_trigger_table_is_refused_until_the_trigger_has_its_own(configure, tables, meant):
+    with pytest.raises(ConfigurationError, match=re.escape(f'add [triggers."{meant}"]')):
+        start_with_trigger_tables(configure, *tables)
+    start_with_trigger_tables(configure, *tables, meant)
+
+
+def test_misspelt_trigger_variable_is_refused(configure):
+    with pytest.raises(ConfigurationError, match="did you mean orders"):
+        start_with_trigger_tables(configure, TRIGGERS__ORDER__LEASE="5")
+
+
+@pytest.mark.parametrize("table", ["orders2", "invoices", "odrer*", "shard"])
+def test_trigger_table_of_another_worker_is_only_logged(configure, caplog, table):
+    start_with_trigger_tables(configure, table)
+    assert "matches no trigger" in caplog.text
