@@ -213,7 +213,9 @@ public class DoubleSession {
      */
     private static String reworded(String selector) {
         String constantsLast = selector.replaceAll("('\\w*') (=|<>) (\\w+)", "$3 $2 $1");
-        return constantsLast.replaceAll("NOT (\\w+ (= \\S+|BETWEEN \\S+ AND \\S+|IS NULL))", "NOT ($1)");
+        String twoProperties = "\\b([a-z]\\w*) (?:=|<>) (?!true|false)([a-z]\\w*)";
+        String guarded = constantsLast.replaceAll(twoProperties, "($0 AND $1 IS NOT NULL AND $2 IS NOT NULL)");
+        return guarded.replaceAll("NOT (\\w+ (= \\S+|BETWEEN \\S+ AND \\S+|IS NULL))", "NOT ($1)");
     }
 
     /** A consumer or browser. */
