@@ -19,15 +19,18 @@ from jmsclient.history.results import ParkedMessage
 from jmsclient.history.trigger_records import read_facts
 from jmsclient.trigger.reruns.outlook import RERUN, Outlook, outlooks, readable_ledger
 from jmsclient.trigger.reruns.scope import RerunScope
+from jmsclient.trigger.state.origins import is_untaken
 
 PAGE_SIZE = 500
 _SCOPES = {scope.value: scope for scope in RerunScope}
 
 
 class Prospect(NamedTuple):
-    """What a parked message waits for. `waits_for` is None if it has a decision, unless the worker has made that itself."""
+    """What a parked message waits for. `waits_for` is None if it has a decision, unless the worker has made that itself,
+    or no worker has taken the message.
+    """
 
-    waits_for: Literal["person", "rerun", "head"] | None
+    waits_for: Literal["person", "rerun", "head", "worker"] | None
     due_at: float | None = None
     """The time of the rerun in seconds since 1970, or None if it is due."""
     lookup_answer: str | None = None
@@ -44,6 +47,8 @@ class Prospect(NamedTuple):
         """The phrase that follows the message's id."""
         if self.waits_for == "head":
             return "is next in line" if self.head is None else f"waits behind {self.head[0]}"
+        if self.waits_for == "worker":
+            return "is decided, and waits for a worker with its selector and broker"
         if self.waits_for != "rerun":
             return "needs a person" if self.waits_for == "person" else ""
         action = "runs again" if self.lookup_answer is None else "asks again"
@@ -64,6 +69,11 @@ class Prospect(NamedTuple):
 
 def is_follower(parked: ParkedMessage) -> bool:
     return parked.reason == BEHIND
+
+
+def list_untaken(history: HistoryStore, trigger: str | None = None, *, limit: int | None = None) -> Iterator[ParkedMessage]:
+    """List the decided messages that no worker has taken, among the oldest `limit`. They are listed with the undecided ones."""
+    return filter(is_untaken, islice(history.list_parked(trigger, decided=True), limit))
 
 
 class ProspectReader:
@@ -129,6 +139,8 @@ def _last_answer(ledger: steps.Ledger | None) -> str | None:
 
 
 def _prospect(parked: ParkedMessage, outlook: Outlook, front: lines.Front | None, answer: str | None) -> Prospect:
+    if is_untaken(parked):
+        return Prospect("worker", lookup_answer=answer)
     if parked.decision is not None and parked.decided_by == RERUN:
         return Prospect("rerun", lookup_answer=answer)
     if parked.decision is not None and not parked.abandoned:

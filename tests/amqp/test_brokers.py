@@ -406,7 +406,7 @@ def test_reopened_subscription_keeps_its_backlog(connection: Connection, url: st
         other.send(topic, "kept")
     if supports(connection, "verifies_subscriptions"):
         for change in ({"selector": "a  IS NULL"}, {"selector": None}, {"no_local": not no_local}):
-            with pytest.raises(JmsClientError, match="would delete its waiting messages|keeps no messages"):
+            with pytest.raises(JmsClientError, match=r"would delete its waiting messages|keeps no messages"):
                 session.create_durable_consumer(**definition | change)
     with session.create_durable_consumer(**definition) as consumer:
         assert bodies(consumer, 1) == ["kept"]

@@ -11,7 +11,7 @@ from itertools import islice
 
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
-from jmsclient.operations.prospects import Prospect, ProspectReader
+from jmsclient.operations.prospects import Prospect, ProspectReader, list_untaken
 
 MAX_READ = 200
 """The number of messages that are read from each history."""
@@ -34,15 +34,19 @@ class ParkedCensus:
     read_followers: list[tuple[ParkedMessage, Prospect]] = field(default_factory=list)
     late_heads: list[tuple[DocumentHistory, ParkedMessage]] = field(default_factory=list)
     """The heads that the history lists behind the messages that were read, because a rerun has parked them again."""
+    untaken: list[tuple[DocumentHistory, ParkedMessage]] = field(default_factory=list)
+    """The decided messages that no worker has taken. They count as `in_doubt`."""
 
 
 def take_census(histories: Iterable[DocumentHistory]) -> ParkedCensus:
-    """Count the undecided messages of these histories. Raises HistoryUnavailableError."""
+    """Count the undecided and the untaken messages of these histories. Raises HistoryUnavailableError."""
     census = ParkedCensus()
     for history in histories:
         if (count := history.count_parked()).messages:
             census.exact &= count.exact
             _add_history(census, history, count.messages)
+        census.untaken += [(history, parked) for parked in list_untaken(history, limit=MAX_READ)]
+    census.in_doubt += len(census.untaken)
     return census
 
 

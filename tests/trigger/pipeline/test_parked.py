@@ -25,6 +25,7 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
+from jmsclient.trigger.state import origins
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
@@ -539,7 +540,7 @@ def test_suspended_trigger_runs_a_complete_join_set(backend, tmp_path):
 
 @pytest.mark.rule("TR-34")
 def test_decided_message_runs_only_in_a_worker_whose_selector_matches(history, caplog, monkeypatch):
-    monkeypatch.setattr(parked, "UNSELECTED_WARNING_AGE", 0.0)
+    monkeypatch.setattr(origins, "UNTAKEN_AGE", 0.0)
     runs = []
 
     def worker_for(selector):
