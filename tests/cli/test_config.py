@@ -157,3 +157,30 @@ def test_misspelt_table_is_refused_before_the_processes_of_workers_start(jmsclie
     jmsclient.write("jmsclient.toml", "triggers.order.lease = 5")
     result = jmsclient("run", "app:worker", "--workers", "2", "--url", "embedded:?store=broker.db")
     assert (result.returncode, "did you mean orders?" in result.stderr) == (2, True)
+
+
+UNIONS = """
+from pydantic import BaseModel
+from jmsclient import Worker
+
+class Charge(BaseModel):
+    id: int
+
+class Refund(Charge):
+    reason: str
+
+def either(body: Charge | Refund): ...
+
+worker = Worker("embedded:", history="memory:")
+worker.trigger("payments")(either)
+worker.trigger("doubts", resolver=either)(lambda: None)
+"""
+
+
+def test_ambiguous_unions_of_a_handler_and_a_resolver_are_each_refused_once(jmsclient):
+    jmsclient.write("app.py", UNIONS)
+    result = jmsclient("config", "app:worker")
+    subjects = [line.partition(": a app.Refund could be read as")[0] for line in result.stderr.splitlines()]
+    assert (result.returncode, subjects) == (2, ["jmsclient: trigger 'payments'", "jmsclient: trigger 'doubts'"])
+    jmsclient.write("resolver_only.py", UNIONS.replace('worker.trigger("payments")(either)', ""))
+    assert jmsclient("config", "resolver_only:worker").returncode == 2

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -10,6 +10,7 @@ from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import logger_of
 from jmsclient.message.incomplete_models import incomplete_models
+from jmsclient.refusals import refuse
 from jmsclient.trigger.declaration.binding import body_types, misread_bodies
 from jmsclient.trigger.declaration.spec import Declaration
 
@@ -30,18 +31,25 @@ def model_problems(declared: Mapping[str, Any]) -> Iterator[ModelProblem]:
     With a decoder, in a union or in an optional field, messages may never need the model, so the problem is not fatal.
     """
     for setting in _FUNCTIONS:
-        with suppress(ValueError):  # a function that is written in C may have no signature
-            if callable(function := declared.get(setting)):
-                for problem in misread_bodies(function, has_decoder=declared.get("decode") is not None):
-                    yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}", is_fatal=True)
         for hint in _body_types(declared.get(setting)):
             for problem, is_optional in incomplete_models(hint):
                 is_fatal = setting in _CALLED_FOR_EACH_MESSAGE and declared.get("decode") is None and not is_optional
                 yield ModelProblem(f"trigger {display_name(declared['name'])!r}: {problem}", is_fatal)
 
 
+def refuse_misread_bodies(declaration: Declaration) -> None:
+    """Raise ConfigurationError if one of the trigger's functions takes a body type that would give it a wrong value."""
+    for function in filter(callable, (getattr(declaration, setting) for setting in _FUNCTIONS)):
+        problems: Sequence[str] = ()
+        with suppress(ValueError):  # a function that is written in C may have no signature
+            problems = misread_bodies(function, has_decoder=declaration.decode is not None)
+        for problem in problems:
+            refuse(f"trigger {display_name(declaration.name)!r}: {problem}")
+
+
 def check_models(declaration: Declaration) -> None:
-    """Raise ConfigurationError for a fatal problem of `model_problems`, and log the others."""
+    """Raise ConfigurationError for a misread body or a fatal problem of `model_problems`, and log the others."""
+    refuse_misread_bodies(declaration)
     problems = list(model_problems({key: getattr(declaration, key) for key in ("name", "decode", *_FUNCTIONS)}))
     if fatal := next((problem for problem in problems if problem.is_fatal), None):
         raise ConfigurationError(fatal.text)
