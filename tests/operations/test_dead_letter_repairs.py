@@ -1,0 +1,119 @@
+"""A bulk retry leaves the dead letters that are In Doubt, and a drop frees the key, in the command and in the console."""
+
+import pytest
+
+from jmsclient import Message, Queue
+from jmsclient.cli.main import main
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.operations import dropped_keys
+from jmsclient.operations.dead_letters import peek_messages, record_of
+from tests.support.browser import click_link, wait_for_text
+from tests.support.shop import Shop
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.rule("TR-70"), pytest.mark.slow]
+
+
+@pytest.fixture
+def shop(open_shop, tmp_path, monkeypatch):
+    """Return a shop with the dead letters `bug`, which has failed, and `late-1` and `late-2`, which are In Doubt."""
+    book = Shop.book
+
+    def book_or_time_out(self, message: Message):
+        if "late" in message.body and not self.bug_fixed:
+            raise ValueError("no answer") from TimeoutError()
+        book(self, message)
+
+    monkeypatch.setattr(Shop, "book", book_or_time_out)
+    shop = open_shop(f"embedded:?store={tmp_path / 'broker.db'}", in_doubt="dead_letter")
+    shop.send("late-1", "late-2", late=True)
+    shop.send("bug", fails="value")
+    wait_until(lambda: shop.history.statistics().get("completed") == 3)
+    shop.bug_fixed = True
+    return shop
+
+
+def command(shop, *words, namespace=True):
+    return main(["dead-letters", *words, "--url", shop.url, "--history", shop.history_url, *["--namespace", shop.name] * namespace])
+
+
+def letters(shop):
+    return sorted(letter.properties["uuid"] for letter in peek_messages(shop.connection, Queue("DLQ"), 10))
+
+
+def keys(shop):
+    groups = shop.reasons(len(letters(shop)))
+    return {row["id"]: row["key"] for group in groups for row in shop.get("dead-letters", reason=group["reason"])["items"]}
+
+
+@pytest.mark.parametrize("selection", [["--all"], ["--reason", "ValueError"], ["--from", "orders", "--limit", "1"]])
+def test_bulk_retry_leaves_letters_in_doubt_until_it_asks_for_them(shop, capsys, selection):
+    assert command(shop, "retry", *selection) == 0
+    assert ("left 2 In Doubt" in capsys.readouterr().err, letters(shop)) == (True, ["late-1", "late-2"])
+    assert (command(shop, "retry", "late-1"), letters(shop)) == (0, ["late-2"])
+    assert (command(shop, "retry", "--reason", "in_doubt"), letters(shop)) == (0, [])
+    wait_until(lambda: sorted(shop.booked) == ["bug", "late-1", "late-2"])
+
+
+def test_consoles_bulk_retry_leaves_letters_in_doubt_until_it_asks_for_them(shop):
+    group = max(shop.reasons(3), key=lambda group: group["count"])
+    whole_group, by_id = {"reason": group["reason"], "until": group["last"]}, keys(shop)
+    for result in (shop.act("retry", **whole_group), shop.act("retry", *by_id.values())):
+        assert (result["left_in_doubt"], result["whole"], result["refused"]) == (2, False, [])
+        assert "2 left In Doubt" in result["text"]
+    assert letters(shop) == ["late-1", "late-2"]
+    assert (shop.act("retry", by_id["late-1"])["whole"], letters(shop)) == (True, ["late-2"])
+    assert (shop.act("retry", in_doubt=True, **whole_group)["whole"], letters(shop)) == (True, [])
+
+
+@pytest.mark.real
+def test_page_asks_again_before_it_retries_letters_in_doubt(shop, visit):
+    page = visit(shop.address)
+    click_link(page, "Dead letters")
+    page.get_by_role("button", name="Retry all 2").click()
+    page.get_by_role("dialog").get_by_role("button", name="Retry", exact=True).click()
+    wait_for_text(page, "Left 2 messages In Doubt")
+    assert len(letters(shop)) == 3
+    page.get_by_role("button", name="Retry anyway").click()
+    wait_for_text(page, "No messages remain.")
+    assert letters(shop) == ["bug"]
+
+
+@pytest.mark.parametrize(
+    "drop",
+    [
+        lambda shop: command(shop, "drop", "--all", "--yes"),
+        lambda shop: command(shop, "drop", "--from", "orders", "--yes", namespace=False),
+        lambda shop: shop.act("drop", *keys(shop).values()),
+    ],
+    ids=["command", "command without a namespace", "console"],
+)
+def test_resend_runs_after_a_drop_unless_the_letter_was_in_doubt(shop, drop):
+    drop(shop)
+    assert letters(shop) == []
+    shop.send("late-1", late=True)
+    shop.send("bug", fails="value")
+    wait_until(lambda: shop.booked)
+    assert (shop.booked, shop.worker.triggers["book"].counters["duplicate"]) == (["bug"], 1)
+
+
+def test_drop_keeps_the_key_of_a_message_that_has_succeeded_since(shop):
+    (letter,) = (letter for letter in peek_messages(shop.connection, Queue("DLQ"), 10) if not record_of(letter).is_in_doubt)
+    shop.connection.send("orders", letter)
+    wait_until(lambda: shop.history.lookup_many("book", [("bug", "uuid")])[0].outcome == "done")
+    assert command(shop, "drop", "bug", "--yes") == 0
+    assert shop.history.lookup_many("book", [("bug", "uuid")])[0].outcome == "done"
+
+
+def test_letter_stays_if_its_key_cannot_be_forgotten(shop, monkeypatch):
+    def fail(*arguments):
+        raise HistoryUnavailableError("the history is down")
+
+    monkeypatch.setattr(dropped_keys, "_forget_own_entries", fail)
+    assert command(shop, "drop", "bug", "--yes") != 0
+    assert "bug" in letters(shop)
+
+
+def test_drop_without_a_history_says_that_the_key_stays(shop, capsys):
+    assert main(["dead-letters", "drop", "--from", "orders", "--yes", "--url", shop.url]) == 0
+    assert "the keys of 1 are not forgotten" in capsys.readouterr().err
