@@ -62,6 +62,8 @@ class DeadLetterRecord:
     failed_at: float | None = None
     failed_run: str | None = None
     """The history token of the failed run, which lets the message run again when it is requeued (TR-70)."""
+    history_ttl: float | None = None
+    """The seconds for which the history keeps that run's entry. The trigger's setting may have changed when the message returns."""
     copy_refused: str | None = None
     """On a parked message, why no error destination accepted its dead letter."""
 
@@ -98,7 +100,7 @@ class DeadLetterRecord:
 
 
 _PROPERTY_NAMES: Final = {field.name: PREFIX + field.name for field in fields(DeadLetterRecord)}
-_FIELD_TYPES: Final[dict[str, Any]] = {"from_stream": bool, "deliveries": int, "failed_at": int | float}
+_FIELD_TYPES: Final[dict[str, Any]] = {"from_stream": bool, "deliveries": int, "failed_at": int | float, "history_ttl": int | float}
 
 
 def with_changes(properties: Mapping[str, PropertyValue], changes: Mapping[str, PropertyValue]) -> dict[str, PropertyValue]:

@@ -23,6 +23,7 @@ RECORD = DeadLetterRecord(
     deliveries=3,
     failed_at=1.0,
     failed_run="token",
+    history_ttl=60.0,
     copy_refused="full",
 )
 

@@ -115,3 +115,22 @@ def test_older_dead_letter_is_parked_if_its_key_failed_again_after_its_entry_exp
     assert len(jms.dead_letters) == 2
     jms.send("orders", older)
     assert [message.reason for message in jms.in_doubt] == parked
+
+
+def test_older_dead_letter_is_parked_although_history_ttl_was_raised(jms):
+    def run_with(history_ttl):
+        worker = Worker(history="sqlite:history.db")
+        worker.trigger("orders", id_from="body.id", history_ttl=history_ttl)(lambda: 1 / 0)
+        jms.run(worker)
+        return worker
+
+    worker = run_with(60)
+    jms.send("orders", {"id": 17})
+    [older] = jms.dead_letters
+    jms.clock.advance(100)
+    jms.send("orders", {"id": 17})
+    assert len(jms.dead_letters) == 2
+    worker.stop()
+    run_with(3600)
+    jms.send("orders", older)
+    assert [message.reason for message in jms.in_doubt] == ["id_reused"]
