@@ -53,7 +53,7 @@ _THROUGH_CORE = {kind: f"q.{kind}" for kind in ("exclusive", "limited", "purged"
     "small": "full.small"
 }
 _SPECIAL_QUEUES = {
-    Artemis.name: _ON_ARTEMIS,
+    Artemis.name: _ON_ARTEMIS | {"limited": "q.limited"},
     QpidJms.name: _ON_ARTEMIS,
     ArtemisCore.name: _ON_ARTEMIS | _THROUGH_CORE,
     ArtemisCluster.name: _ON_ARTEMIS | _THROUGH_CORE,

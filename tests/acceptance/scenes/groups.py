@@ -181,7 +181,8 @@ def exclusive_queue_has_one_active_worker(stage):
 
 @scene
 def second_worker_waits_at_the_consumer_limit(stage):
-    for settings in ({"concurrency": 3}, {"concurrency": 3, "transacted": True}):
+    handlers = 1 if stage.connection.capabilities.prefetch_by_default else 3  # a prefetching consumer would serve all three
+    for settings in ({"concurrency": handlers}, {"concurrency": 3, "transacted": True}):
         expect_standby(stage, stage.special_queue("limited"), **settings)
     assert "consumer_limit" in stage.events, "the worker did not say that it runs fewer handlers"
 

@@ -85,7 +85,7 @@ def replicas(manager, monkeypatch):
             is_count = selectors[0] == MQIA_OPEN_INPUT_COUNT
             values[0] = int(jpype.JClass("DoubleSession").openInputCount(queue)) if is_count else 0
 
-        return SimpleNamespace(inquire=inquire)
+        return SimpleNamespace(inquire=inquire, close=lambda: None)
 
     def connect(name, *_):
         replicas.inquired_managers.append(str(name))
