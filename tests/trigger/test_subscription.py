@@ -3,10 +3,21 @@
 import logging
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
-from jmsclient import ConfigurationError, Delivery, Message, TransientError, UnsupportedFeatureError, Worker, WorkerOptions, connect
+from jmsclient import (
+    Capabilities,
+    ConfigurationError,
+    Delivery,
+    Message,
+    TransientError,
+    UnsupportedFeatureError,
+    Worker,
+    WorkerOptions,
+    connect,
+)
 from jmsclient.cli.config_checks import check_start
 from jmsclient.destination import Queue
 from jmsclient.errors import ConnectionLostError, RequestTimeoutError
@@ -385,3 +396,20 @@ def test_feed_without_read_ahead_is_refused_if_the_broker_drops_its_backlog():
     refusal = pytest.raises(ConfigurationError, match=r"without notice once 1,000 wait .* subscription='NAME'")
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, topic_backlog_limit=1000)) as backend, refusal:
         service([], worker=Worker(backend.url), subscription=None).start()
+
+
+@pytest.mark.parametrize(
+    ("limit", "source", "subscription", "warnings"),
+    [
+        (1000, "topic:///prices", None, 1),
+        (None, "topic:///prices", None, 0),
+        (1000, "topic:///prices", "shop", 0),
+        (1000, "prices", None, 0),
+    ],
+)
+def test_feed_with_read_ahead_warns_if_the_broker_drops_its_backlog(monkeypatch, caplog, limit, source, subscription, warnings):
+    monkeypatch.setattr("jmsclient_embedded.local.transport.Capabilities", partial(Capabilities, topic_backlog_limit=limit))
+    worker = Worker("embedded:", history=None)
+    worker.trigger(f"{source}?readAheadAllowed=YES", subscription=subscription)(lambda: None)
+    with worker:
+        assert [record.levelname for record in caplog.records if record.event == "no_subscription"] == ["WARNING"] * warnings

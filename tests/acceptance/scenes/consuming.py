@@ -125,6 +125,7 @@ def live_feed_runs_unless_the_broker_would_drop_its_bursts(stage):
             stage.send("tea", to=topic)
         wait_for_runs(runs, 1)
     expect("handler runs", runs, ["tea"])
+    expect("a warning of lost bursts", "no_subscription" in stage.events, bool(stage.connection.capabilities.topic_backlog_limit))
 
 
 @scene
