@@ -44,3 +44,5 @@ class Peer:
     """The connected host and port, or None without a network connection."""
     name: str | None = field(default=None, compare=False)
     """The broker's own name, if one URL can lead to brokers with separate queues, as to IBM MQ's queue managers."""
+    instance: str | None = field(default=None, compare=False)
+    """`KIND:ID`, if all connections of that kind to this broker get the same id. Two brokers may have the same one too."""

@@ -136,6 +136,7 @@ class Election:
     def _lease_scope(self) -> LeaseScope:
         spec, urls = self._spec, self._candidate.urls
         scope = LeaseScope(self._declaration.name, [], self._broker_name, spec.destination.address, spec.name, spec.selector)
+        scope = scope._replace(instance=self._transport.peer.instance)
         if urls is None:
             return scope
         if self._transport.in_process and not any("store" in endpoint.parameters for endpoint in urls.endpoints):
@@ -199,6 +200,7 @@ class Election:
             if self._transport.peer.name != self._broker_name:
                 self._broker_name = self._transport.peer.name
                 replica.restart(self._new_client())
+            replica.client.search.note_broker(self._transport.peer.instance)
             replica.step()
             self._warn_of_neighbours(replica.client.search)
         except (HistoryUnavailableError, ConnectionLostError):  # both are reported elsewhere, and the next step tries again

@@ -24,6 +24,8 @@ class LeaseScope(NamedTuple):
     subscription: str | None
     selector: str | None
     process: str | None = None
+    instance: str | None = None
+    """The broker's `Peer.instance`. It is no part of the lease's id."""
 
     @property
     def id(self) -> str:
@@ -38,6 +40,16 @@ class LeaseScope(NamedTuple):
     def has_source_of(self, other: LeaseScope) -> bool:
         """Return whether both consume a queue or subscription of the same name, on brokers of the same name."""
         return (self.broker_name, self.address, self.subscription) == (other.broker_name, other.address, other.subscription)
+
+    def is_on_other_broker_than(self, other: LeaseScope) -> bool:
+        """Return whether the brokers have given both an id of one kind, and those ids or the virtual hosts differ."""
+        if not (self.instance and other.instance) or self.instance.partition(":")[0] != other.instance.partition(":")[0]:
+            return False
+        return self.instance != other.instance or _virtual_hosts(self.servers) != _virtual_hosts(other.servers)
+
+
+def _virtual_hosts(servers: list[str]) -> set[str]:
+    return {server.partition("/")[2] for server in servers if "://" not in server}
 
 
 def with_loopback_host(server: str, host: str) -> str:

@@ -65,6 +65,12 @@ class LeaseSearch:
         self._has_searched = False
         self._due_at = -math.inf
 
+    def note_broker(self, instance: str | None) -> None:
+        """Announce the lease again if a reconnect has led to a broker with another id."""
+        if instance != self.own.instance:
+            self.own = self.own._replace(instance=instance)
+            self._due_at = -math.inf
+
     def update(self, *, is_holder: bool) -> list[LeaseScope]:
         """Announce the lease if that is due, and return the further leases that the replica needs. Raises ConnectionLostError."""
         board = self._calls.board
@@ -92,6 +98,7 @@ class LeaseSearch:
         stored = dict(zip(scopes, self._calls.read.alone(list(scopes)), strict=True))
         others = [OtherLease(*scopes[each], stored[each]) for each in scopes if each != own.id]
         others = [other for other in others if other.stored is not None or other.announced < math.inf]
+        others = [other for other in others if self._is_local(other) or not own.is_on_other_broker_than(other.scope)]
         is_any_name = not _shares_source_on_purpose(own, records, self._calls.trigger_names)
         needed = []
         self.neighbours = []
@@ -139,4 +146,5 @@ def _announcements(board: NoticeBoard) -> Iterator[tuple[LeaseScope, float]]:
         with suppress(ValueError, KeyError, TypeError, RecursionError):  # a damaged notice must not keep a worker from starting
             values = json.loads(notice.text)
             values["servers"] = list(map(str, values["servers"]))
+            values["instance"] = str(values["instance"] or "")
             yield LeaseScope(*(values[name] for name in LeaseScope._fields)), notice.age

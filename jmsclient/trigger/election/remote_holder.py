@@ -1,6 +1,6 @@
 """Finds out whether a holder whose URL shares no server with a standby's URL consumes the standby's queue.
 
-No broker has an id that every client can read, so the standby assumes one broker until its queue proves to be unconsumed.
+Not every broker has a unique id, so the standby assumes one broker until its queue proves to be unconsumed.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from tests.support.amqp.rabbitmq import channel_to
 from tests.support.brokers.artemis import UNBROWSABLE, VISITOR
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore, QpidJms
+from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [
@@ -203,6 +204,13 @@ def test_one_url_that_leads_to_two_brokers_leaves_no_queue_unconsumed(artemis, p
     send(urls[1], queue, range(5, 10))
     wait_until(lambda: sorted(replicas.runs) == list(range(10)), message=lambda: replicas.runs)
     assert {trigger.role for trigger in triggers} == {"active", "shared"}
+
+
+def test_replica_stands_by_only_for_its_own_broker_whatever_the_url(artemis, purging_artemis, replicas):
+    queue, url, second_url = new_name(), artemis.administrator_url, purging_artemis.administrator_url
+    with Proxy(url) as proxy, connect(second_url) as other_program, other_program.create_session().create_consumer(queue), replicas:
+        urls = [url, url.replace("127.0.0.1", "localhost"), proxy.url, second_url]
+        assert [replicas.start(each, queue).role for each in urls] == ["active", "standby", "standby", "active"]
 
 
 def test_replica_that_stands_by_again_does_not_purge_the_queue_of_a_second_broker(artemis, purging_artemis, replicas, monkeypatch):

@@ -13,6 +13,7 @@ from jmsclient.trigger.election.lease_client import LeaseClient
 from jmsclient.trigger.election.lease_search import ANNOUNCE_INTERVAL, ANNOUNCEMENTS
 from jmsclient.trigger.election.replica import Replica
 from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT
+from jmsclient_embedded.local import transport
 from tests.support.elections import Deployment, describe_sources, replica_of
 
 pytestmark = pytest.mark.rule("TR-71")
@@ -232,6 +233,25 @@ def test_replicas_on_a_second_broker_elect_their_own(rollout, monkeypatch, caplo
     assert [order for _, order in rollout.runs] == [0, 1, 2]
     assert (first.role, roles(*others)) == ("active", ["active", "standby"])
     assert "seems to use another broker" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("instance", "server", "role"),
+    [
+        ("node:2", "second:5672", "active"),
+        ("node:1", "first:5672/tenant", "active"),
+        ("node:1", "second:5672", "standby"),
+        ("container:2", "second:5672", "standby"),
+        ("node:2", "first:5672", "standby"),
+    ],
+)
+@pytest.mark.slow_except(1)
+def test_replica_starts_at_once_if_its_broker_has_another_id(rollout, monkeypatch, instance, server, role):
+    monkeypatch.setattr(transport, "PEER", replace(transport.PEER, instance="node:1"))
+    rollout.start("a", servers=["first:5672"], names=["enter"])
+    monkeypatch.setattr(transport, "PEER", replace(transport.PEER, instance=instance))
+    rollout.enter_context(rollout.second_broker().create_session().create_consumer("orders"))
+    assert rollout.start("b", servers=[server], url=f"{rollout.url}-second").role == role
 
 
 @each_broker
