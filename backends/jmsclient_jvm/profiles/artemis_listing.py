@@ -9,6 +9,7 @@ from typing import Any, Final
 import jpype
 
 from jmsclient.destination import Destination
+from jmsclient.message.json_text import parse_json
 from jmsclient.transport.brokers.artemis_queues import SEPARATOR, QueueDefinition
 from jmsclient.transport.brokers.artemis_subscriptions import check_listed_subscription
 
@@ -38,7 +39,7 @@ def _list_queues(connection: Any, name: str) -> list[dict[str, str]] | None:
     with suppress(jpype.JException), closing(connection.createSession(False, _AUTO_ACKNOWLEDGE)) as session:
         answer = _call(session, "listQueues", [query, 1, 1])
         with suppress(ValueError, LookupError, TypeError):  # the answer is an error's text, or missing
-            return list(json.loads(json.loads(answer)[0])["data"])
+            return list(parse_json(parse_json(answer)[0])["data"])
     return None
 
 
