@@ -22,6 +22,7 @@ from jmsclient.history.commands import (
 )
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.registry import open_history
+from jmsclient.history.report import KeyReport, ReportedDecision
 from jmsclient.history.results import Claimed, HistoryTransaction, ParkedMessage, Sent
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.history.steps import Step
@@ -38,6 +39,7 @@ __all__ = [
     "Forget",
     "Join",
     "HistoryTransaction",
+    "KeyReport",
     "Park",
     "ParkedMessage",
     "Read",
@@ -46,6 +48,7 @@ __all__ = [
     "Renew",
     "Replace",
     "Reply",
+    "ReportedDecision",
     "Sent",
     "SqlHistory",
     "State",

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from uuid import UUID
+
 from jmsclient.destination import display_name
 from jmsclient.errors import IllegalStateError, LeaseLostError
 from jmsclient.history import step_decisions
@@ -9,6 +12,7 @@ from jmsclient.history.commands import Claim, Command, Complete, Entry, Park, Re
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.decisions import decide_message
 from jmsclient.history.ids import stored_id, stored_id_from_listing
+from jmsclient.history.report import KeyReport, report_keys
 from jmsclient.history.results import Claimed, ParkedMessage
 from jmsclient.history.steps import Step
 from jmsclient.history.tokens import new_token
@@ -16,6 +20,22 @@ from jmsclient.history.tokens import new_token
 
 class DocumentHistory(HistoryStore):
     """The record of processed messages, and the base class of history stores."""
+
+    def report(self, trigger: str, keys: Iterable[str | int | UUID]) -> list[KeyReport]:
+        """Tell what happened to each of a trigger's keys, as `jmsclient history show` does. 500 keys take a few round trips.
+
+        Args:
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
+            keys: Keys from `id_from`, `uuid` properties or message ids, or the forms that listings show.
+
+        Returns:
+            One report for each key, in their order.
+
+        Raises:
+            ConfigurationError: `keys` is a single string, or a key has another type.
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        return list(report_keys(self, trigger, keys))
 
     def get(self, trigger: str, id: str) -> ParkedMessage | None:  # noqa: A002
         """Find a parked message whose decision is missing or not yet applied.

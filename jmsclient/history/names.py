@@ -1,0 +1,144 @@
+"""Finds the trigger and the entries that a person means, for `DocumentHistory.report` and the commands."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterable, Sequence
+from functools import cached_property
+from itertools import chain
+from typing import NamedTuple
+
+from jmsclient.destination import parse_destination
+from jmsclient.errors import JmsClientError
+from jmsclient.history.commands import Entry
+from jmsclient.history.contract import HistoryStore
+from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
+from jmsclient.history.steps import SEPARATE_SOURCES
+from jmsclient.history.trigger_records import TriggerFacts, read_facts
+from jmsclient.message.sender_ids import jms_ids
+
+SET_SOURCE = "activation"
+"""The source of a join set's id."""
+MADE_UP_SOURCE = "made-up"
+"""The source of the id under which a message without an id is parked."""
+
+_ESCAPE = re.compile(r"\\(?:[nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
+
+
+class FoundEntry(NamedTuple):
+    """An entry with the id and source under which it is stored."""
+
+    id: str
+    source: str
+    entry: Entry
+
+
+def default_trigger_name(name: str) -> str:
+    """Return the default name of a trigger on the destination `name`. A join is written as `and:orders,payments`."""
+    kind, _, destinations = name.partition(":")
+    try:
+        if kind in ("and", "or", "xor") and destinations:
+            return f"{kind}:" + ",".join(parse_destination(destination).address for destination in destinations.split(","))
+        return parse_destination(name).address
+    except JmsClientError:  # not a destination, so it can only be an explicit name
+        return name
+
+
+def match_trigger(name: str, known: Container[str]) -> str:
+    """Return the known trigger name that `name` refers to, or `name` if there is none. An exact match wins."""
+    default = default_trigger_name(name)
+    return default if name not in known and default in known else name
+
+
+def unescape(id_: str) -> str:
+    """Restore the control characters of an id that the user copied from a table or a log line."""
+    return _ESCAPE.sub(lambda match: match[0].encode().decode("unicode_escape"), id_)
+
+
+class HistoryNames:
+    """The triggers of an open history. It reads them once and lazily, because listing them requires a scan on Redis."""
+
+    def __init__(self, history: HistoryStore) -> None:
+        self._history = history
+
+    @cached_property
+    def records(self) -> dict[str, TriggerFacts]:
+        """The records of the namespace's triggers."""
+        return {} if self._history.notices is None else dict(read_facts(self._history.notices))
+
+    @cached_property
+    def namespaces(self) -> dict[str, set[str]]:
+        """The triggers that have entries, by namespace."""
+        return self._history.namespaces()
+
+    @property
+    def triggers(self) -> set[str]:
+        """The triggers that have entries in the selected namespace."""
+        return self.namespaces.get(self._history.namespace, set())
+
+    def resolve(self, trigger: str, *keys: str) -> str:
+        """Return the name under which the history stores this trigger. A trigger's `name=` wins over a destination's short form.
+
+        The `keys` only help with a trigger that has no record.
+        """
+        default = default_trigger_name(trigger)
+        record = self.records.get(trigger) if trigger != default else None
+        if trigger == default or (record and record.sources) or (keys and self._has_entry(trigger, keys)):
+            return trigger
+        if record is None and default in self.records:
+            return default
+        if self.namespaces:
+            return match_trigger(trigger, self.triggers or self.records)
+        # The store is empty, or it cannot list its triggers.
+        known = self._history.triggers_with_entries([trigger, default])
+        if len(known) != 1:
+            known = {name for name in (trigger, default) if self._has_entry(name, keys)}
+        return match_trigger(trigger, known)
+
+    def looks_mistyped(self, trigger: str) -> bool:
+        """Return whether the history has entries, but does not know this trigger in the selected namespace."""
+        return trigger not in self.records and bool(self.namespaces) and trigger not in self.triggers
+
+    def _has_entry(self, trigger: str, keys: Sequence[str]) -> bool:
+        """Return whether the trigger has an entry for one of the keys or, without keys, any unfinished message."""
+        history = self._history
+        if keys:
+            return any(_read(history, trigger, map(_own_ids, keys)))
+        return any(chain(history.list_parked(trigger), history.list_parked(trigger, decided=True), history.list_pending(trigger)))
+
+
+def find_entries(history: HistoryStore, trigger: str, keys: Sequence[str]) -> list[list[FoundEntry]]:
+    """Return each key's entries, the latest first, in at most two calls. `trigger` is the stored name."""
+    found = _read(history, trigger, map(_own_ids, keys))
+    missing = [position for position, entries in enumerate(found) if not entries]
+    for position, entries in zip(missing, _read(history, trigger, (_other_ids(keys[each]) for each in missing)), strict=True):
+        found[position] = entries
+    return found
+
+
+def _own_ids(key: str) -> list[tuple[str, str]]:
+    """Return the ids and sources under which a key can be stored. It may be the hashed form that a listing shows."""
+    forms = dict.fromkeys((stored_id(key), stored_id_from_listing(key)))
+    ids = [(form, source) for form in forms for source in (*SOURCES, SET_SOURCE)]
+    first_key, separator, body_hash = key.rpartition("#")
+    if separator:
+        forms[stored_id(f"{stored_id_from_listing(first_key)}#{body_hash}")] = None
+    if separator or key.startswith("sha256:"):
+        ids += [(form, source) for form in forms for source in SEPARATE_SOURCES]
+    if key.startswith("none:"):
+        ids.append((stored_id(key), MADE_UP_SOURCE))
+    return ids
+
+
+def _other_ids(key: str) -> list[tuple[str, str]]:
+    """Return the ids that a key without an entry can stand for: it may be a sender's own message id, or have escapes."""
+    ids = [(stored_id(jms_id), "JMSMessageID") for jms_id in dict.fromkeys(jms_ids(key))]
+    return ids if (unescaped := unescape(key)) == key else ids + _own_ids(unescaped)
+
+
+def _read(history: HistoryStore, trigger: str, groups: Iterable[list[tuple[str, str]]]) -> list[list[FoundEntry]]:
+    listed = list(groups)
+    wanted = list(dict.fromkeys(chain.from_iterable(listed)))
+    entries = zip(wanted, history.lookup_many(trigger, wanted) if wanted else (), strict=True)
+    found = {key: FoundEntry(*key, entry) for key, entry in entries if entry is not None}
+    return [sorted((found[key] for key in group if key in found), key=lambda each: each.entry.updated) for group in listed]

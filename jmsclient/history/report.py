@@ -1,0 +1,299 @@
+"""Tells what a history knows about a trigger's keys. `DocumentHistory.report`, `history show` and the console share this answer."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from itertools import islice
+from typing import Literal, TypeAlias
+from uuid import UUID
+
+from jmsclient.destination import display_name
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
+from jmsclient.history import steps
+from jmsclient.history.commands import BEHIND, DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, VERSION, Entry, State
+from jmsclient.history.contract import HistoryStore
+from jmsclient.history.ids import stored_id_from_listing
+from jmsclient.history.names import FoundEntry, HistoryNames, find_entries
+from jmsclient.history.step_decisions import is_trusted
+from jmsclient.history.steps import Step
+
+PAGE_SIZE = 500
+DROP_MARK = " (drop)"
+"""The end of the author with which the drop of a dead letter forgets its key. Every store and release keeps it."""
+
+KeyState: TypeAlias = Literal[
+    "completed",
+    "dead-lettered",
+    "discarded",
+    "dropped",
+    "forgotten",
+    "corrected",
+    "running",
+    "abandoned",
+    "retrying",
+    "failed",
+    "parked",
+    "behind",
+    "decided",
+    "joining",
+    "joined",
+    "unknown",
+    "no record",
+]
+DecisionKind: TypeAlias = Literal["new", "duplicate", "send", "step done", "step not done", "drop", "forget"]
+
+_STATES_BY_OUTCOME: dict[str | None, KeyState] = {
+    "done": "completed",
+    "decided: duplicate": "completed",
+    "resolver: duplicate": "completed",
+    DEAD_LETTERED: "dead-lettered",
+    LEGACY_FAILED: "dead-lettered",
+    "corrected": "corrected",
+}
+_DECISIONS: dict[str | None, DecisionKind] = {"new": "new", "duplicate": "duplicate", "send": "send"}
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ReportedDecision:
+    """The latest decision about a message."""
+
+    kind: DecisionKind
+    """`new` runs the message, `duplicate` completes it, and `send` sends only its outgoing messages. The other kinds stand for
+    `in-doubt decide --done` and `--not-done`, `dead-letters drop` and `history forget`.
+    """
+    by: str
+    """The author. A worker's own decisions start with "jmsclient"."""
+    at: datetime
+    """The time of the decision."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class KeyReport:
+    """What a history knows about one key of a trigger. Its times are in UTC."""
+
+    trigger: str
+    """The trigger's `name=`, or else its destination in the form "queue:///orders"."""
+    key: str
+    """The key that was asked for."""
+    state: KeyState
+    """Only `completed` means that the work is done. `no record` does not mean that the message was never handled."""
+    id: str | None = None
+    """The id under which the entry is stored. It differs from a long key, and from a sender's own message id."""
+    source: str | None = None
+    """The origin of that id, such as "uuid", "JMSMessageID", or "key" for `id_from`."""
+    outcome: str | None = None
+    """How a finished message has ended, such as "done" or "dead_lettered"."""
+    reason: str | None = None
+    """Why the message has failed or is parked."""
+    attempts: int = 0
+    """The number of runs that have started. A requeued dead letter and a forgotten key count from the beginning."""
+    started_at: datetime | None = None
+    """The start of the last run. None if there was none, or for a compact Redis entry."""
+    updated_at: datetime | None = None
+    """The time of the last change, which for a finished message is its end."""
+    worker: str | None = None
+    """The process of the last run, if the history has kept it."""
+    decision: ReportedDecision | None = None
+    """The latest decision, if any."""
+    steps: tuple[Step, ...] = ()
+    """The steps of `Delivery.once`, in the order of their first start. They can outlive the entry."""
+    retention: timedelta | None = None
+    """The trigger's `history_ttl`, if a worker has recorded it."""
+    may_be_lost: bool = False
+    """Whether the key has no record, and the history may have lost data. `history trust` ends that doubt."""
+    lost_at: datetime | None = None
+    """The time at which that loss was noticed, if it is known."""
+    note: str | None = None
+    """A sentence on what this report cannot tell. A key without a record always has one."""
+    others: tuple[KeyReport, ...] = ()
+    """Older entries that the same key names, as after a change of `id_from`."""
+
+
+def report_keys(history: HistoryStore, trigger: str, keys: Iterable[str | int | UUID]) -> Iterator[KeyReport]:
+    """Yield the report of each key, reading a page at a time."""
+    if isinstance(keys, str | bytes):
+        raise ConfigurationError(f"keys={keys!r}: expected a list of keys, such as [{keys!r}]")
+    remaining = map(key_text, keys)
+    page = list(islice(remaining, PAGE_SIZE))
+    names = HistoryNames(history)
+    reporter = Reporter(history, names, names.resolve(trigger, *page) if page else trigger)
+    while page:
+        yield from reporter.report(page)
+        page = list(islice(remaining, PAGE_SIZE))
+
+
+def key_text(key: object) -> str:
+    """Return a key as `id_from` records it."""
+    if isinstance(key, bool) or not isinstance(key, str | int | UUID):
+        raise ConfigurationError(f"key {key!r}: expected a string, an integer or a UUID")
+    return str(key)
+
+
+class Reporter:
+    """Reports on one trigger, given its stored name. Raises HistoryUnavailableError."""
+
+    def __init__(self, history: HistoryStore, names: HistoryNames, trigger: str) -> None:
+        self._history = history
+        self._names = names
+        self._trigger = trigger
+
+    def report(self, keys: Sequence[str]) -> list[KeyReport]:
+        """Report on at most a page of keys."""
+        found = find_entries(self._history, self._trigger, keys)
+        now = time.time()
+        ledger_keys = [
+            [self._ledger_key(each) for each in entries] or [stored_id_from_listing(key)]
+            for key, entries in zip(keys, found, strict=True)
+        ]
+        ledgers = self._read_ledgers({key for group in ledger_keys for key in group if key is not None})
+        reports = []
+        for key, entries, group in zip(keys, found, ledger_keys, strict=True):
+            if not entries:
+                reports.append(_with_steps(replace(self._no_record, key=key), ledgers.get(group[0])))
+                continue
+            latest, *others = (
+                _with_steps(self._of_entry(key, each, now), ledgers.get(ledger_key))
+                for each, ledger_key in zip(entries, group, strict=True)
+            )
+            reports.append(replace(latest, others=tuple(others)) if others else latest)
+        return reports
+
+    def _of_entry(self, key: str, found: FoundEntry, now: float) -> KeyReport:
+        entry = found.entry
+        state = state_of(entry)
+        return KeyReport(
+            trigger=self._trigger,
+            key=key,
+            state=state,
+            id=found.id,
+            source=found.source,
+            outcome=entry.outcome,
+            reason=None if state in ("dropped", "forgotten") else entry.reason,
+            attempts=entry.attempt,
+            started_at=None if entry.compact or not entry.attempt else _instant(now - entry.started),
+            updated_at=_instant(now - entry.updated),
+            worker=entry.owner,
+            decision=_decision(entry, now),
+            retention=self._retention,
+        )
+
+    def _ledger_key(self, found: FoundEntry) -> str | None:
+        key = steps.ledger_key(found.id, found.source)
+        if key is None and found.source in steps.SEPARATE_SOURCES and found.entry.state is State.IN_DOUBT:
+            parked = self._history.find_parked(found.id, self._trigger, source=found.source)
+            return steps.parked_ledger_key(parked[0]) if parked else None
+        return key
+
+    def _read_ledgers(self, keys: set[str]) -> dict[str | None, Entry | None]:
+        if not (keys and self._history.supports_records):
+            return {}
+        return dict(zip(keys, self._history.lookup_many(self._trigger, [(key, steps.KIND) for key in keys]), strict=True))
+
+    @cached_property
+    def _retention(self) -> timedelta | None:
+        record = self._names.records.get(self._trigger)
+        seconds = getattr(record, "history_ttl", None)
+        return None if seconds is None else timedelta(seconds=seconds)
+
+    @cached_property
+    def _no_record(self) -> KeyReport:
+        is_doubted = False
+        if self._history.supports_records:
+            with suppress(HistoryUnavailableError):  # an audit's account may be unable to write
+                is_doubted = not is_trusted(self._history, self._trigger)
+        loss_age = self._history.seconds_since_loss(self._trigger)
+        lost_at = _instant(time.time() - loss_age) if math.isfinite(loss_age) else None
+        return KeyReport(
+            trigger=self._trigger,
+            key="",
+            state="no record",
+            retention=self._retention,
+            may_be_lost=is_doubted or lost_at is not None,
+            lost_at=lost_at,
+            note=self._why_no_record(is_doubted, lost_at),
+        )
+
+    def _why_no_record(self, is_doubted: bool, lost_at: datetime | None) -> str:
+        if self._names.looks_mistyped(self._trigger):
+            return f"Namespace {self._history.namespace!r} does not know trigger {display_name(self._trigger)!r}; check both names."
+        kept = "for its trigger's history_ttl" if self._retention is None else f"for {_duration(self._retention)}"
+        note = f"The message may have been handled: a key is kept only {kept}"
+        if lost_at is not None:
+            return f"{note}, and the history may have lost data before {lost_at:%Y-%m-%d %H:%M:%S} UTC."
+        return f"{note}, and the history is new or may have lost data." if is_doubted else f"{note}."
+
+
+def state_of(entry: Entry) -> KeyState:
+    """Name an entry's state as the manual does."""
+    if entry.version != VERSION:
+        return "unknown"
+    match entry.state:
+        case State.COMPLETED:
+            return _STATES_BY_OUTCOME.get(entry.outcome, "discarded")
+        case State.PROCESSING:
+            return "running" if entry.lease_alive else "abandoned"
+        case State.RETRYING if entry.reason == FORGOTTEN:
+            return "dropped" if (entry.decided_by or "").endswith(DROP_MARK) else "forgotten"
+        case State.RETRYING:
+            return "retrying"
+        case State.FAILED:
+            return "failed"
+        case State.IN_DOUBT if entry.decision == "join":
+            return "joining"
+        case State.IN_DOUBT if entry.decision is not None:
+            return "decided"
+        case State.IN_DOUBT:
+            return "behind" if entry.reason == BEHIND else "parked"
+        case State.JOINED:
+            return "joined"
+    return "unknown"
+
+
+def _decision(entry: Entry, now: float) -> ReportedDecision | None:
+    kind, by = _DECISIONS.get(entry.decision), entry.decided_by or ""
+    if kind is None or by == "join":
+        return None
+    if kind == "new" and by.endswith(DROP_MARK):
+        kind, by = "drop", by.removesuffix(DROP_MARK)
+    elif state_of(entry) == "forgotten":
+        kind = "forget"
+    return ReportedDecision(kind=kind, by=by, at=_instant(now - entry.decided))
+
+
+def _with_steps(report: KeyReport, ledger: Entry | None) -> KeyReport:
+    if ledger is None:
+        return report
+    try:
+        recorded = tuple(steps.Ledger.of(ledger).to_steps())
+    except IllegalStateError:
+        return replace(report, note=f"{report.note or ''} Its steps have a format that this release does not know.".lstrip())
+    decision = report.decision
+    if decision is not None and decision.kind == "new" and (kind := step_decision(recorded, decision.by)):
+        decision = replace(decision, kind=kind)
+    return replace(report, steps=recorded, decision=decision)
+
+
+def step_decision(recorded: Iterable[Step], by: str) -> Literal["step done", "step not done"] | None:
+    """Return what a person has answered about a step. The message's entry stores either answer as the decision New."""
+    answered = [step for step in recorded if step.decided_by == by and step.state != "unfinished"]
+    if not answered:
+        return None
+    return "step done" if max(answered, key=lambda step: step.at).state == "done" else "step not done"
+
+
+def _instant(seconds: float) -> datetime:
+    return datetime.fromtimestamp(round(seconds, 3), UTC)
+
+
+def _duration(length: timedelta) -> str:
+    seconds = length.total_seconds()
+    for unit, size in (("day", 86400), ("hour", 3600), ("minute", 60)):
+        if seconds >= size and seconds % size == 0:
+            return f"{seconds // size:.0f} {unit}{'' if seconds == size else 's'}"
+    return f"{seconds:g} s"
