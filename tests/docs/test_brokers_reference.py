@@ -72,7 +72,7 @@ BACKED_BY = {
         "test_existing_queue_without_dead_letter_exchange_warns_once",
         "test_only_quorum_queue_reports_exact_delivery_count",
         "test_exception_in_consumer_loop_redelivers_current_message",
-        "test_durable_subscription_is_replaced_when_topic_changes",
+        "test_durable_subscription_is_kept_when_topic_changes",
         "test_message_above_broker_size_limit_is_refused_locally",
     ],
 }

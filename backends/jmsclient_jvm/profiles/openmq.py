@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from jmsclient.errors import InvalidDestinationError, JmsClientError
-from jmsclient.transport.brokers.misread_selectors import OPENMQ, Dialect
+from jmsclient.transport.brokers.misread_selectors import OPENMQ, SelectorDialect
 from jmsclient_jvm.errors import describe
 from jmsclient_jvm.profiles.base import FULL_PREFETCH, PrefetchSize, Profile
 
@@ -37,7 +37,7 @@ class OpenMqProfile(Profile):
             if size != FULL_PREFETCH:
                 factory.setProperty("imqConsumerFlowLimit", str(size.messages))
 
-    def selector_dialect(self, session: Any) -> Dialect:
+    def selector_dialect(self, session: Any) -> SelectorDialect:
         return OPENMQ
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:

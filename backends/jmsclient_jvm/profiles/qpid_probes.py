@@ -47,7 +47,7 @@ def find_activemq_broker(session: Any) -> ActiveMqBroker | None:
     return "artemis" if TEMPORARY_NAME.fullmatch(name) else None
 
 
-def find_dialect(session: Any) -> misread_selectors.Dialect:
+def find_dialect(session: Any) -> misread_selectors.SelectorDialect:
     """Recognise by a temporary queue how the broker reads selectors."""
     try:
         name = _temporary_name(session)

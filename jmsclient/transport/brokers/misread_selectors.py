@@ -27,7 +27,7 @@ _ALWAYS_REFUSED: Final = Misreading.BARE_NOT | Misreading.CONSTANT_FIRST
 """The misreadings for which even an existing subscription has to be adopted."""
 
 
-class Dialect(NamedTuple):
+class SelectorDialect(NamedTuple):
     """How a broker reads selectors."""
 
     misreadings: Misreading = Misreading.NONE
@@ -37,13 +37,13 @@ class Dialect(NamedTuple):
     """Whether a topic's selector needs Artemis's names for the JMS headers. The JMS names find no value there."""
 
 
-STANDARD: Final = Dialect()
-ARTEMIS_CORE: Final = Dialect(misreadings.ACTIVEMQ, has_qualified_queues=True)
+STANDARD: Final = SelectorDialect()
+ARTEMIS_CORE: Final = SelectorDialect(misreadings.ACTIVEMQ, has_qualified_queues=True)
 ARTEMIS_AMQP: Final = ARTEMIS_CORE._replace(needs_own_headers=True)
-CLASSIC: Final = Dialect(misreadings.ACTIVEMQ)
-BROKER_J: Final = Dialect(misreadings.BROKER_J)
-OPENMQ: Final = Dialect(misreadings.OPENMQ)
-UNRECOGNISED_AMQP: Final = Dialect(misreadings.ACTIVEMQ | misreadings.BROKER_J, has_qualified_queues=True)
+CLASSIC: Final = SelectorDialect(misreadings.ACTIVEMQ)
+BROKER_J: Final = SelectorDialect(misreadings.BROKER_J)
+OPENMQ: Final = SelectorDialect(misreadings.OPENMQ)
+UNRECOGNISED_AMQP: Final = SelectorDialect(misreadings.ACTIVEMQ | misreadings.BROKER_J, has_qualified_queues=True)
 """The dialect for a broker that may be Artemis, Classic or Broker-J."""
 
 
@@ -61,7 +61,7 @@ def may_be_misread(spec: ReceiverSpec) -> bool:
     return any(_corrected(spec, dialect) != spec.selector for dialect in (ARTEMIS_AMQP, BROKER_J, OPENMQ))
 
 
-def _corrected(spec: ReceiverSpec, dialect: Dialect) -> str | None:
+def _corrected(spec: ReceiverSpec, dialect: SelectorDialect) -> str | None:
     """Return a text that the broker reads as JMS reads the receiver's selector. That is the selector itself if possible."""
     return spec.selector and _with_own_headers(reword(spec.selector, dialect.misreadings), spec, dialect)
 
@@ -73,7 +73,7 @@ class MisreadSelectors:
         self._reported: set[tuple[str, str | None, str]] = set()
 
     def text_for(
-        self, spec: ReceiverSpec, dialect: Dialect, look_up: Callable[[], StoredSubscription] = StoredSubscription
+        self, spec: ReceiverSpec, dialect: SelectorDialect, look_up: Callable[[], StoredSubscription] = StoredSubscription
     ) -> str | None:
         """Return the selector's text for the broker. Raises InvalidSelectorError.
 
@@ -88,7 +88,7 @@ class MisreadSelectors:
             return corrected
         return self._uncorrected_text(spec, dialect, stored, f"Write the selector as {corrected!r}")
 
-    def _uncorrected_text(self, spec: ReceiverSpec, dialect: Dialect, stored: StoredSubscription, remedy: str) -> str:
+    def _uncorrected_text(self, spec: ReceiverSpec, dialect: SelectorDialect, stored: StoredSubscription, remedy: str) -> str:
         """Return the text of a subscription that keeps a misread selector, after a warning. Raises InvalidSelectorError."""
         text = str(spec.selector)
         translated = _with_own_headers(text, spec, dialect)
@@ -125,7 +125,7 @@ class MisreadSelectors:
             emit("connection", "selector_misread", text, level=logging.WARNING, destination=address, subscription=spec.name)
 
 
-def _with_own_headers(selector: str, spec: ReceiverSpec, dialect: Dialect) -> str:
+def _with_own_headers(selector: str, spec: ReceiverSpec, dialect: SelectorDialect) -> str:
     return artemis_filter(selector) if dialect.needs_own_headers and isinstance(spec.destination, Topic) else selector
 
 
