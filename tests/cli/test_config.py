@@ -177,6 +177,7 @@ worker.trigger("doubts", resolver=either)(lambda: None)
 """
 
 
+@pytest.mark.slow
 def test_ambiguous_unions_of_a_handler_and_a_resolver_are_each_refused_once(jmsclient):
     jmsclient.write("app.py", UNIONS)
     result = jmsclient("config", "app:worker")

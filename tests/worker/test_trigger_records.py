@@ -1,5 +1,6 @@
 """A missing entry proves nothing about a redelivery that the history cannot have seen, and only about such a redelivery."""
 
+import json
 import time
 from types import SimpleNamespace
 from uuid import uuid4
@@ -107,11 +108,111 @@ def test_resolver_decides_in_order(shop):
 
 def test_first_process_runs_a_redelivery_that_was_sent_after_its_start(shop):
     with shop.worker(enabled=False) as worker:
-        started = time.time()
-        wait_until(lambda: time.time() > started + 0.002)  # a timestamp has only milliseconds
+        pass_millisecond()
         shop.redeliver("buffered")
         worker.triggers["orders"].resume()
         wait_until(lambda: shop.runs == ["buffered"])
+
+
+def pass_millisecond():
+    started = time.time()
+    wait_until(lambda: time.time() > started + 0.002)  # a timestamp has only milliseconds
+
+
+@pytest.mark.parametrize("is_first_running", [True, False])
+def test_later_process_parks_a_redelivery_from_before_the_first_start(shop, is_first_running):
+    shop.redeliver("crashed")
+    with shop.worker(enabled=False) as first:
+        if not is_first_running:
+            first.stop()
+        assert (shop.drain(), shop.runs) == (1, [])
+
+
+def test_later_process_parks_the_message_that_another_program_held_while_the_first_one_worked(shop):
+    with shop.connection.create_session(AcknowledgeMode.CLIENT) as other_program:
+        shop.connection.send("orders", "crashed")
+        assert other_program.create_consumer("orders").receive(TIMEOUT).text == "crashed"
+        pass_millisecond()
+        shop.connection.send("orders", "waiting")
+        with shop.worker():
+            wait_until(lambda: shop.runs == ["waiting"])
+    assert (shop.drain(), shop.runs) == (1, ["waiting"])
+
+
+def test_later_process_runs_the_backlog_that_the_first_one_has_only_buffered(shop):
+    """The later process has started before the first one got a message, so it must read the record again."""
+    shop.connection.send("orders", "first")
+    shop.connection.send("orders", "buffered", properties={"is_buffered": True})
+    pass_millisecond()
+    with shop.worker(enabled=False, selector="is_buffered IS NULL") as first, shop.worker(enabled=False) as later:
+        first.triggers["orders"].resume()
+        wait_until(lambda: shop.runs == ["first"])
+        with shop.connection.create_session(AcknowledgeMode.CLIENT) as killed_buffer:
+            assert killed_buffer.create_consumer("orders", selector="is_buffered").receive(TIMEOUT)
+        later.triggers["orders"].resume()
+        wait_until(lambda: shop.runs == ["first", "buffered"])
+
+
+def test_later_process_doubts_a_message_without_a_timestamp_until_the_first_delivery():
+    board = LocalNoticeBoard()
+    first, later = (TriggerRecord(board, TRIGGER, history_ttl=100, lease=1, wall=time.time) for _ in range(2))
+    first.open(TriggerFacts(), "", is_new=True)
+    first.announce(TriggerFacts())
+    later.open(read_facts(board)[TRIGGER], "", is_new=False)
+    assert later.may_have_missed(None)
+    first.note_first_delivery(None)
+    later.reread_first_start()
+    assert not later.may_have_missed(None)
+
+
+def order_text(order: str) -> str:
+    return order
+
+
+def order_in_capitals(order: str) -> str:
+    return order.upper()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [(None, "body", 1), ("body", None, 1), (order_text, order_in_capitals, 1), ("body", "body", 0), (order_text, order_text, 0)],
+)
+def test_older_redelivery_is_doubted_after_a_change_of_id_from(shop, old, new, expected):
+    shop.drain(id_from=old)
+    shop.redeliver("crashed")
+    assert shop.drain(id_from=new) == expected
+    shop.redeliver("buffered")
+    assert shop.drain(id_from=new) == 0
+
+
+def test_redelivery_is_doubted_while_a_replica_has_another_id_from(shop):
+    """In a rolling update, that replica can crash in a message that was sent after the new one's start."""
+    shop.drain()
+    shop.kill_replica()
+    with shop.worker(id_from="body", enabled=False), shop.worker(id_from="body", enabled=False) as second:
+        pass_millisecond()
+        shop.redeliver("crashed")
+        second.triggers["orders"].resume()
+        wait_until(shop.history.in_doubt)
+    assert shop.runs == []
+
+
+def test_doubt_ends_for_new_messages_once_the_replica_with_another_id_from_has_stopped():
+    board, clock = LocalNoticeBoard(), ManualClock()
+    old, new = (TriggerRecord(board, TRIGGER, history_ttl=100, lease=1, wall=clock.wall, id_from=key) for key in ("", "body"))
+    for record in (old, new):
+        record.open(read_facts(board)[TRIGGER], "", is_new=False)
+        record.announce(read_facts(board)[TRIGGER])
+    clock.advance(10)
+    old.close(has_started=True, has_caught_up=True)
+    new.refresh(read_facts(board)[TRIGGER], is_consuming=True)
+    assert (new.may_have_missed(clock.wall() - 1), new.may_have_missed(clock.wall() + 1)) == (True, False)
+
+
+def test_record_of_a_release_without_id_from_is_no_change(shop):
+    shop.history.notices.post("triggers.1", "earlier", json.dumps({"trigger": TRIGGER, "fact": "sources", "value": "x"}), 60)
+    shop.redeliver("buffered")
+    assert (shop.drain(id_from="body"), shop.runs) == (0, ["buffered"])
 
 
 def test_later_process_runs_a_redelivery_without_an_entry(shop):
