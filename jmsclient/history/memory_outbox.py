@@ -149,7 +149,7 @@ class MemoryOutbox(OutboxStore):
             records = sorted(self._queues.get(queue, _Queue()).refused.items())[:limit]
         return [RefusedMessage(queue, position, record.key, record.envelope, record.reason) for position, record in records]
 
-    def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
+    def resolve(self, message: RefusedMessage, *, retry: bool) -> bool:
         with self._lock:
             state = self._queues.get(message.queue, _Queue())
             if record := state.refused.pop(message.position, None):
@@ -158,6 +158,7 @@ class MemoryOutbox(OutboxStore):
                 state.waiting.update(state.held.pop(record.key, {}))
                 state.in_order = False
             self._drop_if_empty(message.queue, state)
+        return record is not None
 
     def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
         with self._lock:

@@ -145,8 +145,11 @@ class OutboxStore(ABC):
         """List the oldest refused messages."""
 
     @abstractmethod
-    def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
-        """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""
+    def resolve(self, message: RefusedMessage, *, retry: bool) -> bool:
+        """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it.
+
+        Return False, and change nothing, if the message is no longer refused.
+        """
 
     def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
         """Return whether a lease has not been settled, and has not expired more than `grace` seconds ago. False if unknown."""

@@ -154,6 +154,7 @@ function operations.resolve()
   call('ZREM', refused, record)
   release(record)
   drop_if_empty()
+  return 1
 end
 
 -- Returns alternating records and positions.

@@ -86,8 +86,8 @@ class RedisOutbox(OutboxStore):
         rows = self._run("refused", queue, limit)
         return [RefusedMessage(queue, *_row(record, position), reason.decode()) for record, position, reason in rows]
 
-    def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
-        self._run("resolve", message.queue, message.position, int(retry))
+    def resolve(self, message: RefusedMessage, *, retry: bool) -> bool:
+        return bool(self._run("resolve", message.queue, message.position, int(retry)))
 
     def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
         return bool(self._run("is_taken", queue, int(grace * 1e6)))

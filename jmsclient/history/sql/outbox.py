@@ -189,14 +189,15 @@ class SqlOutbox(OutboxStore):
         rows = self._query(select, (*self._key(*queue), limit))
         return [RefusedMessage(queue, position, key, bytes(envelope), reason) for position, key, envelope, reason in rows]
 
-    def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
+    def resolve(self, message: RefusedMessage, *, retry: bool) -> bool:
         key = self._key(*message.queue)
         requeue = "UPDATE jmsclient_outbox SET state = 'waiting', reason = NULL"
         action = requeue if retry else "DELETE FROM jmsclient_outbox"
         with self._writing_to(key) as driver:
-            _run_indexed(driver, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
-            if message.key:
+            count = _run_indexed(driver, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position)).count
+            if count and message.key:
                 self._run_for_keys(driver, requeue, key, "held", [message.key])
+        return bool(count)
 
     def is_taken(self, queue: OutboxQueue, grace: float) -> bool:
         select = f"SELECT owner FROM jmsclient_outbox_leases WHERE {_QUEUE_CONDITION} AND lease_until > ?"

@@ -10,7 +10,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.history import Claim, Complete, DocumentHistory, ParkedMessage, Reply, State
-from jmsclient.history.commands import Decide, Status
+from jmsclient.history.commands import Decide, SeenState, Status
 from jmsclient.history.ids import stored_id
 from jmsclient.history.tokens import new_token
 from jmsclient.testing.history_conformance.steps import TRIGGER, rule
@@ -100,6 +100,21 @@ class DecisionChecks:
         history.decide(TRIGGER, "1", Status.DUPLICATE, "bob")
         (parked,) = history.decided(TRIGGER)
         assert (parked.decision, parked.decided_by, parked.envelope) == ("duplicate", "bob", b"\x00whole")
+
+    @rule("TR-34")
+    def test_decision_applies_only_to_the_state_that_its_author_has_seen(self, history: DocumentHistory) -> None:
+        def decide(decision: str, by: str, seen: SeenState) -> bool:
+            return history.exchange([Decide(trigger=TRIGGER, id="1", token="", decision=decision, by=by, seen=seen)])[0].done
+
+        _park(history)
+        assert not decide("new", "ada", SeenState(2, None, None))
+        assert decide("duplicate", "ada", SeenState(1, None, None))
+        for stale in (SeenState(1, None, None), SeenState(1, "new", "ada"), SeenState(1, "duplicate", "bob")):
+            assert not decide("new", "bob", stale)
+        assert decide("new", "bob", SeenState(1, "duplicate", "ada"))
+        assert _claim_decided(history, "dead", lease=0.0).done
+        assert not decide("duplicate", "ada", SeenState(1, "new", "bob"))
+        assert decide("duplicate", "ada", SeenState(2, "new", "bob"))  # the run is abandoned
 
     @rule("TR-88")
     def test_conditional_decision_applies_only_to_an_undecided_message_of_that_attempt(self, history: DocumentHistory) -> None:

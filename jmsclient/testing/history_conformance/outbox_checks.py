@@ -97,7 +97,7 @@ class OutboxConformanceSuite:
         assert (backlog.waiting, backlog.refused, backlog.held) == (1, 2, 1)
         [refused] = store.refused(QUEUE, 1)
         assert (refused.key, refused.envelope, refused.reason) == ("k", b"a0", "too large")
-        store.resolve(refused, retry=retry)
+        assert [store.resolve(refused, retry=retry), store.resolve(refused, retry=not retry)] == [True, False]
         assert drain(store) == expected
 
     def test_batch_read_from_storage_is_limited_in_bytes(self, history: DocumentHistory) -> None:
