@@ -198,8 +198,7 @@ class Reporter:
     @cached_property
     def _retention(self) -> timedelta | None:
         record = self._names.records.get(self._trigger)
-        seconds = getattr(record, "history_ttl", None)
-        return None if seconds is None else timedelta(seconds=seconds)
+        return None if record is None else record.retention
 
     @cached_property
     def _no_record(self) -> KeyReport:
