@@ -32,7 +32,7 @@ from tests.scenarios.simulation.scheduler import Process, SimpleQueue
 from tests.scenarios.simulation.world import World
 
 OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting", "next_due", "release_due")
-OUTBOX_CALLS += ("triggers", "in_use", "backlog_with_delayed")
+OUTBOX_CALLS += ("triggers", "in_use", "backlog_with_delayed", "all_destinations")
 
 LINE_REASONS = ("step", "behind")
 """The reasons of the parked messages that hold their key's order, and that the worker runs again by itself."""
