@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from jmsclient import AcknowledgeMode, connect
+from jmsclient import AcknowledgeMode, Worker, connect
 from jmsclient.history import open_history
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
 from tests.support.waiting import TIMEOUT, wait_until
@@ -26,7 +26,8 @@ worker.run()
 
 
 @pytest.mark.parametrize("client", ["amqp", "java"])
-def test_first_process_parks_the_redelivery_of_a_replaced_consumer(jmsclient, artemis, redis_url, client):
+@pytest.mark.parametrize("is_first_process", [True, False])
+def test_each_process_parks_the_redelivery_of_a_replaced_consumer(jmsclient, artemis, redis_url, client, is_first_process):
     name, url = f"n{secrets.token_hex(4)}", artemis.url
     if client == "java":
         url = f"{url.replace('amqp', 'artemis', 1)}?classpath={quote(str(fetch(ARTEMIS_CLIENT)))}"
@@ -35,6 +36,11 @@ def test_first_process_parks_the_redelivery_of_a_replaced_consumer(jmsclient, ar
         connection.send(name, "crashed")
         with connection.create_session(AcknowledgeMode.CLIENT) as session:
             assert session.create_consumer(name).receive(TIMEOUT)
+        if not is_first_process:
+            first = Worker(artemis.url, name=name, history=redis_url)
+            first.trigger(name, enabled=False)(lambda: None)
+            first.start()
+            first.stop()
         worker = jmsclient.run_script("book", PROGRAM.format(url=url, name=name, history=redis_url))
         wait_until(history.in_doubt, message=worker.text)
         connection.send(name, "next")
