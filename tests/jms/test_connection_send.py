@@ -162,10 +162,24 @@ def test_program_exits_without_closing_its_connection():
     assert b"no reply" in subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=30, check=False).stderr
 
 
-def test_reply_correlates_by_message_id_and_requires_reply_destination():
+def test_reply_correlates_by_message_id():
     delivery = Delivery.of("a", reply_to="replies")
     delivery.reply("b", content_type="text/csv")
     (reply,) = delivery.sent
     assert (reply.message.correlation_id, reply.message.content_type) == (delivery.message.message_id, "text/csv")
-    with pytest.raises(jmsclient.InvalidDestinationError, match="has no reply_to"):
-        Delivery.of("a").reply("b")
+
+
+@pytest.mark.parametrize("reply_to", [None, "queue:///a,b"])
+def test_reply_without_a_usable_reply_to_is_dropped_and_fails_nothing(jms, caplog, reply_to):
+    worker = Worker()
+
+    @worker.trigger("payments")
+    async def authorise(payment: str, delivery: Delivery) -> None:
+        delivery.message.reply_to = reply_to
+        await delivery.reply("approved")
+        delivery.send("receipts", payment)
+
+    jms.run(worker)
+    jms.send("payments", "17")
+    assert ([message.body for message in jms.sent("receipts")], list(jms.dead_letters)) == (["17"], [])
+    assert [record.event for record in caplog.records if record.levelname == "WARNING"] == ["reply_dropped"]
