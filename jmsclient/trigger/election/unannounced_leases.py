@@ -31,7 +31,7 @@ def possible_scopes(own: LeaseScope, records: Mapping[str, TriggerFacts], board:
 
 def recorded_selectors(facts: TriggerFacts, address: str) -> Iterator[str | None]:
     """Yield the selectors with which a trigger consumes this address, or has lately done so."""
-    for sources in filter(None, [facts.sources]):
+    for sources in filter(None, [facts.sources, *facts.former_sources]):
         with suppress(ValueError, TypeError, RecursionError):
             addresses, selector, *_ = json.loads(sources)
             if address in addresses:

@@ -24,6 +24,7 @@ CHANGES = {
     "loopback": {"servers": ["127.0.0.1:5672"]},
     "other_address": {"servers": ["balancer:5672"]},
     "name": {"names": ["enter"]},
+    "spacing": {"selector": "(customer = 'Ada')"},
     "everything": {"servers": ["balancer:5672"], "names": ["enter"], "selector": "customer = 'Ada'"},
 }
 each_change = pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
