@@ -188,9 +188,10 @@ class Admission:
         for content in contents:
             size = getattr(content, "size", 0)
             if not quota.can_ever_fit(size):
+                maximum = "0 messages" if quota.messages_maximum == 0 else f"{quota.bytes_maximum} bytes"
                 raise MessageTooLargeError(
-                    f"{display_name(route.destination)}: a message of {size} bytes can never fit into a quota of "
-                    f"{quota.messages_maximum} messages and {quota.bytes_maximum} bytes (-1: no maximum); nothing was sent"
+                    f"{display_name(route.destination)}: a message of {size} bytes can never fit into a quota of {maximum}; "
+                    "nothing was sent"
                 )
 
     def enter(

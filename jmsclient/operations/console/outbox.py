@@ -109,12 +109,12 @@ class OutboxCounts:
 def refusals_by_key(deployment: Deployment) -> dict[MessageKey, Refusal]:
     """Return the oldest refused messages of each outbox queue. Two stores on the same tables yield each message once."""
     refusals = (refusal for store in deployment.outboxes() for refusal in refusals_in(store, MAX_LISTED_KEYS))
-    return {
-        MessageKey(
-            REFUSED, refusal.uuid, refusal.stored.queue.trigger, digest((refusal.stored.queue, refusal.stored.position))
-        ): refusal
-        for refusal in refusals
-    }
+    return {key_of(refusal): refusal for refusal in refusals}
+
+
+def key_of(refusal: Refusal) -> MessageKey:
+    stored = refusal.stored
+    return MessageKey(REFUSED, refusal.uuid, stored.queue.trigger, digest((stored.queue, stored.position)))
 
 
 def group_of(refusal: Refusal) -> str:

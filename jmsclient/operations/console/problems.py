@@ -196,7 +196,8 @@ def _health_problems(overview: Json) -> dict[str, Problem]:
             since = worker["heard"] - item["seconds"] if item["seconds"] else None
             text = f"Worker {worker['name']} reports: {cause}."
             source = "history" if item["kind"] in ("history", "outbox") else None
-            problems.setdefault(key, Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since, source=source))
+            problem = Problem(key, "wrong", title, text, about=f"trigger:{trigger}", since=since, source=source)
+            problems.setdefault(key, replace(problem, label="See which", go=("outbox",)) if item["kind"] == "relay" else problem)
     return problems
 
 
@@ -324,7 +325,8 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
         yield Problem(f"outbox:stranded:{key}", "wrong", "No worker sends these outbox messages", f"The {text}.")
     if (age := max((backlog["age"] for backlog in items if not backlog.get("stranded")), default=0.0)) > MAX_OUTBOX_AGE:
         text = "Check that a relay runs and that the destination accepts messages."
-        yield Problem("outbox:late", "look", "Outbox messages have waited over a minute", text, since=overview["at"] - age)
+        title = "Outbox messages have waited over a minute"
+        yield Problem("outbox:late", "look", title, text, "See which", ("outbox",), since=overview["at"] - age)
 
 
 def _destination_problems(destination: Json) -> Iterator[Problem]:

@@ -139,7 +139,7 @@ function moveFocus(offset) {
 }
 
 addEventListener("keydown", (event) => {
-	const typing = event.target.matches("input:not([type=checkbox])");
+	const typing = event.target.matches("input:not([type=checkbox]), select, textarea");
 	if (event.ctrlKey || event.metaKey || event.altKey || $("ask").open) return;
 	if (event.key === "Escape") {
 		if (typing) event.target.blur();

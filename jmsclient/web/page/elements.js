@@ -102,5 +102,9 @@ export const wrappable = (text) =>
 	text.split(/(\S{16,})/).map((part, index) => (index % 2 ? part.split(/(?<=[._/:,])(?=\p{L}|\d+\p{L})/u).map(withBreakBefore) : part));
 const withBreakBefore = (part, index) => [index > 0 && h("wbr"), part];
 
+/** Mark the outer and repeated spaces of a message's id, because two ids may differ only in those. */
+export const withVisibleSpaces = (id) =>
+	id.split(/(^\s+|\s+$|\s{2,})/).map((part, index) => (index % 2 ? h("span", { class: "spaces" }, part) : part));
+
 export const button = (label, onclick, attrs) => h("button", { type: "button", onclick, ...attrs }, label);
 export const $ = (id) => document.getElementById(id);

@@ -10,9 +10,10 @@ import { number, pluralize } from "./words.js";
 
 /**
  * Return the groups of `page.reasons` beside the open group or message. `describe` returns a group's texts and its selection.
- * `filter.control` is shown above the groups that `filter.matches`. The groups of other services follow in a list of their own.
+ * `filter.control` is shown above the groups that `filter.matches`. The groups of other services follow in a list of their own,
+ * and `footer` comes last.
  */
-export function groupsView(title, state, describe, filter = { matches: () => true }) {
+export function groupsView(title, state, describe, filter = { matches: () => true }, footer = null) {
 	const { reasons, path } = page;
 	const open = [openReason()].find((group) => group && filter.matches(group));
 	const truncation = ["The list is incomplete.", ...(reasons.gaps ?? [])].join(" ");
@@ -40,6 +41,7 @@ export function groupsView(title, state, describe, filter = { matches: () => tru
 				rows("others", others),
 			],
 			note && h("p", { class: "none next" }, note),
+			footer,
 		],
 		[
 			warning && h("p", { key: "warning", class: "state look" }, icon("look"), warning),
@@ -61,7 +63,8 @@ const groupRow = (group, { heading, source }, open) =>
 			{ href: hashFor(page.path[0], group.reason), "data-row": group.reason, "aria-current": open && "true" },
 			h("span", { class: "what" }, wrappable(heading)),
 			h("span", { class: "count" }, page.handled.get(group.reason) ?? number(remaining(group))),
-			[hasTypicalText(group) && group.text, source].filter(Boolean).map((line) => h("small", null, line)),
+			hasTypicalText(group) && group.text && h("small", { class: "brief" }, group.text),
+			source && h("small", null, source),
 		),
 	);
 

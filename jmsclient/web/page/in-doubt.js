@@ -33,12 +33,16 @@ export function inDoubtView() {
 }
 
 const hrefOf = (message) => hashFor("in-doubt", message.key);
-const subtitleOf = (message) =>
-	[nextText(message), message.lookup_answer && `Its lookup ${message.lookup_answer}.`, message.hint || message.text].filter(Boolean).join(" ");
+const sentences = (...parts) => parts.filter(Boolean).join(" ");
+const subtitleOf = (message) => [
+	h("span", null, sentences(`In ${message.trigger}.`, message.text)),
+	h("span", null, sentences(nextText(message), message.lookup_answer && `Its lookup ${message.lookup_answer}.`)),
+	h("span", { class: "brief" }, message.hint),
+];
 
 /** Return the first of the messages that wait behind another one. They cannot be selected, because they need no decision. */
 function followersSection({ followers: { total, items }, gaps }) {
-	const row = (message) => messageRow(message, hrefOf(message), nextText(message), false, undefined, false, page.message?.key === message.key);
+	const row = (message) => messageRow(message, hrefOf(message), subtitleOf(message), false, undefined, false, page.message?.key === message.key);
 	return h(
 		"section",
 		{ key: "followers", "aria-label": "Waiting in line" },

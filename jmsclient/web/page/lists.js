@@ -1,6 +1,6 @@
 /* Components for message lists and the details pane. A list is reloaded only at the user's request. */
 
-import { button, h, icon, memoize } from "./elements.js";
+import { button, h, icon, memoize, withVisibleSpaces } from "./elements.js";
 import { loadMore, newMessageCount, openReason, refresh } from "./server.js";
 import { page, render } from "./state.js";
 import { dateTime, number } from "./words.js";
@@ -27,7 +27,7 @@ export function messageRow(message, href, subtitle, selectable, outcome, checked
 		type: "checkbox",
 		checked,
 		disabled: Boolean(outcome),
-		"aria-label": `Select ${message.id}`,
+		"aria-label": `Select ${message.id}${message.trigger && ` in ${message.trigger}`}`,
 		onchange: () => toggleSelection(message.key),
 	};
 	return h(
@@ -37,7 +37,7 @@ export function messageRow(message, href, subtitle, selectable, outcome, checked
 		h(
 			"a",
 			{ href, "data-row": message.key, "aria-current": open && "true" },
-			h("span", { class: "id" }, message.id),
+			h("span", { class: "id" }, withVisibleSpaces(message.id)),
 			h("span", { class: "since" }, outcome ?? (message.since ? dateTime(message.since) : "")),
 			h("small", null, subtitle),
 		),

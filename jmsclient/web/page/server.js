@@ -62,7 +62,7 @@ function onOverview(overview) {
 	render();
 }
 
-const movesByItself = (message) => ["decided", "running", "waiting", "behind"].includes(message?.state) || message?.waits_for === "rerun";
+const movesByItself = (message) => ["decided", "running", "waiting", "behind", "unsent"].includes(message?.state) || message?.waits_for === "rerun";
 const currentCount = () => page.now?.counts[LISTS[page.path[0]]?.count];
 
 /** Remember the size of a list once it has been loaded completely. The broker may also count messages that it does not list. */

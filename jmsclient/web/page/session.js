@@ -19,7 +19,12 @@ export const post = (name, body = {}) =>
 		body: JSON.stringify(body),
 	});
 
-export const storeToken = (token) => sessionStorage.setItem(STORAGE_KEY, token.replace(/[^!-~]/g, ""));
+/** Store a token without the spaces and invisible characters that come with pasting. A header can carry only ASCII, so any other
+    entry is stored as one that the server refuses with its usual error. */
+export function storeToken(entry) {
+	const token = entry.replace(/[\s\p{C}]/gu, "");
+	sessionStorage.setItem(STORAGE_KEY, /^[!-~]+$/.test(token) ? token : "invalid");
+}
 
 /** Obtain a session cookie, and prompt for the token until it is valid. Return false on cancel or on a server error. */
 export async function signIn(explanation) {

@@ -1,6 +1,6 @@
 /* The trigger table: running handlers, latencies, buffers and long runs. */
 
-import { button, h, icon } from "./elements.js";
+import { button, h, icon, withVisibleSpaces } from "./elements.js";
 import { performAction } from "./server.js";
 import { hashFor } from "./state.js";
 import { cell, row, table } from "./tables.js";
@@ -97,7 +97,7 @@ function triggerDetails(trigger) {
 							h(
 								"div",
 								null,
-								h("a", { href: hashFor("find", run.id), class: "id" }, run.id),
+								h("a", { href: hashFor("find", run.id), class: "id" }, withVisibleSpaces(run.id)),
 								h("p", null, `in ${run.where} on ${run.worker} for ${elapsed(run.since)}`),
 							),
 							button("Free", () => free([run], run.id), { "aria-label": `Free ${run.id}` }),

@@ -55,6 +55,7 @@ export const STATES = {
 	behind: ["good", "Waiting in line"],
 	dead_letter: ["wrong", "Dead letter"],
 	refused: ["wrong", "Refused"],
+	unsent: ["look", "Unsent"],
 	decided: ["good", "Decided"],
 	completed: ["good", "Completed"],
 	dropped: ["good", "Dropped"],
