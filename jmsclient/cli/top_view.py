@@ -20,7 +20,7 @@ SPARKLINE_BARS = "▁▂▃▄▅▆▇█"
 MIN_CHART_SCALE = 60
 """The minimum message count at the top of a chart, so that the chart of a quiet queue looks flat."""
 LEVELS = {"wrong": ("✖ ", "bold red"), "look": ("▲ ", "bold yellow")}
-_TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state")
+_TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state", "parked messages", "replicas")
 _DESTINATION_COLUMNS = {
     "destination": None,
     "10 minutes": "messages_current",
@@ -38,12 +38,15 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     now = overview["at"]
     time_of_day = time.strftime("%H:%M:%S", time.localtime(overview["at"]))
     triggers = ("trigger", "state", "running", "longest", "done/s", "dups", "median", "p99", "buffered")
+    parked = overview["history"].get("parked", ())
     view = Group(
         Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {time_of_day}"), "dim")),
         Text(printable(overview["summary"])),
         *(_problem_line(row, now) for row in overview["problems"]),
         _destinations_table(overview["destinations"]["items"]),
         _table(triggers, (_trigger_row(row, now) for row in overview["triggers"])),
+        _table(("trigger", "parked messages"), ((row["name"], ", ".join(row["phrases"])) for row in parked)),
+        _table(("trigger", "replicas"), (row for trigger in overview["triggers"] for row in _replica_rows(trigger, now))),
         _table(("worker", "state", "up", "running"), map(_worker_row, overview["workers"])),
         _table(
             ("history", "latency"), ((row["name"], format_duration(row["seconds"])) for row in overview["history"].get("items", ()))
@@ -107,7 +110,7 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
     running = f"{trigger['running']} of {trigger['concurrency']}"
     return [
         display_name(trigger["name"]),
-        (trigger.get("election") if trigger["state"] == "enabled" else None) or trigger["state"],
+        (trigger.get("election") if trigger["state"] == "enabled" else None) or trigger.get("state_text", trigger["state"]),
         running,
         longest,
         _format_number(trigger["rate"]),
@@ -115,6 +118,13 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
         *latencies,
         _format_number(trigger["kept"] + trigger["taken"]),
     ]
+
+
+def _replica_rows(trigger: Json, now: float) -> list[tuple[str, str]]:
+    lines = [f"{replica['worker']}: {replica['text']}" for replica in trigger.get("replicas", ())]
+    if hand_over := trigger.get("hand_over"):
+        lines.append(f"{format_duration(max(1, now - hand_over['at']))} ago, {hand_over['text']}")
+    return [("" if index else display_name(trigger["name"]), line) for index, line in enumerate(lines)]
 
 
 def _worker_row(worker: Json) -> list[str]:

@@ -197,7 +197,7 @@ class Overview:
             started = time.monotonic()
             history.lookup_many("probe", [("probe", "probe")])
             items.append({"name": name, "seconds": time.monotonic() - started})
-        census = take_census(history for history in self._deployment.parking_histories() if history.durable)
+        census = take_census((history for history in self._deployment.parking_histories() if history.durable), self.triggers)
         return {
             "items": items,
             "in_doubt": census.in_doubt,
@@ -207,6 +207,7 @@ class Overview:
             "rerunning": census.rerunning,
             "followers": census.followers,
             "in_doubt_unread": census.unread,
+            "parked": census.rows(),
             "error": None,
         }
 

@@ -5,17 +5,27 @@ Beyond those, a line's length gives the number of its followers, and the head of
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
 
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
+from jmsclient.operations.console.text import Json, pluralize, short_name
 from jmsclient.operations.prospects import Prospect, ProspectReader, list_untaken
 
 MAX_READ = 200
 """The number of messages that are read from each history."""
 MAX_HEADS = 20
+KINDS = {
+    "needing_person": ("needs a person", "need a person"),
+    "unread": ("may need a person", "may need a person"),
+    "rerunning": ("runs again by itself", "run again by themselves"),
+    "untaken": ("is decided and waits for a worker", "are decided and wait for a worker"),
+    "followers": ("waits in line", "wait in line"),
+}
+"""The kinds of parked messages that are counted apart, with the words that follow a count of one and of several."""
 
 
 @dataclass(slots=True)
@@ -36,45 +46,81 @@ class ParkedCensus:
     """The heads that the history lists behind the messages that were read, because a rerun has parked them again."""
     untaken: list[tuple[DocumentHistory, ParkedMessage]] = field(default_factory=list)
     """The decided messages that no worker has taken. They count as `in_doubt`."""
+    by_trigger: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+    """Each trigger's number of messages of the `KINDS`."""
+
+    def rows(self) -> list[Json]:
+        """Return the counts of each trigger that has parked messages, and a phrase for each count."""
+        return [
+            {"key": trigger, "name": short_name(trigger)}
+            | {kind: counts[kind] for kind in KINDS}
+            | {"phrases": [pluralize(counts[kind], *words) for kind, words in KINDS.items() if counts[kind]]}
+            for trigger, counts in sorted(self.by_trigger.items())
+            if counts.total()
+        ]
 
 
-def take_census(histories: Iterable[DocumentHistory]) -> ParkedCensus:
-    """Count the undecided and the untaken messages of these histories. Raises HistoryUnavailableError."""
+def take_census(histories: Iterable[DocumentHistory], triggers: Collection[str] = ()) -> ParkedCensus:
+    """Count the undecided and the untaken messages of these histories. Raises HistoryUnavailableError.
+
+    For `triggers`, `by_trigger` also counts the messages that are too new to be read.
+    """
     census = ParkedCensus()
     for history in histories:
         if (count := history.count_parked()).messages:
             census.exact &= count.exact
-            _add_history(census, history, count.messages)
+            _add_history(census, history, count.messages, triggers)
         census.untaken += [(history, parked) for parked in list_untaken(history, limit=MAX_READ)]
     census.in_doubt += len(census.untaken)
+    for _, parked in census.untaken:
+        census.by_trigger[parked.trigger]["untaken"] += 1
     return census
 
 
-def _add_history(census: ParkedCensus, history: DocumentHistory, total: int) -> None:
+def _add_history(census: ParkedCensus, history: DocumentHistory, total: int, triggers: Collection[str]) -> None:
     reader = ProspectReader(history)
     read = list(reader.of_each(islice(history.list_parked(page_size=MAX_READ), MAX_READ)))
     followers = [(parked, prospect) for parked, prospect in read if prospect.waits_for == "head"]
     others = [(parked, prospect) for parked, prospect in read if prospect.waits_for != "head"]
     census.read_followers += followers
-    follower_count, unread = len(followers), 0
+    follower_counts, unread = Counter(parked.trigger for parked, _ in followers), 0
     if len(read) == MAX_READ:
         heads = _late_heads(history, followers, others)
         census.late_heads += [(history, head) for head in heads]
         others += reader.of_each(heads)
-        lengths = {(parked.trigger, each.front.line.id): each.front.line.length for parked, each in followers if each.front}
-        follower_count = max(follower_count, sum(lengths.values()) - len(lengths))
-        unread = max(0, total - follower_count - len(others))
+        follower_counts |= _followers_in_lines(followers)
+        unread = max(0, total - follower_counts.total() - len(others))
 
     ages = [parked.age for parked, prospect in others if prospect.waits_for == "person"]
     census.in_doubt += len(others) + unread
-    census.followers += follower_count
+    census.followers += follower_counts.total()
     census.needing_person += len(ages)
     census.rerunning += len(others) - len(ages)
     census.oldest = max([census.oldest, *ages])
-    if unread and (followers or reader.has_reruns):
+    is_unread_uncertain = bool(unread and (followers or reader.has_reruns))
+    if is_unread_uncertain:
         census.unread += unread
     else:
         census.needing_person += unread
+
+    for parked, prospect in others:
+        census.by_trigger[parked.trigger]["needing_person" if prospect.waits_for == "person" else "rerunning"] += 1
+    for trigger, count in follower_counts.items():
+        census.by_trigger[trigger]["followers"] += count
+    if unread and triggers:
+        counted = follower_counts + Counter(parked.trigger for parked, _ in others)
+        for trigger in {*triggers, *counted}:
+            newer = max(0, history.count_parked(trigger).messages - counted[trigger])
+            census.by_trigger[trigger]["unread" if is_unread_uncertain else "needing_person"] += newer
+
+
+def _followers_in_lines(followers: list[tuple[ParkedMessage, Prospect]]) -> Counter[str]:
+    """Return each trigger's number of followers, from the lengths of the lines in which these followers wait."""
+    lengths = {(parked.trigger, each.front.line.id): each.front.line.length for parked, each in followers if each.front}
+    counts: Counter[str] = Counter()
+    for (trigger, _), length in lengths.items():
+        counts[trigger] += length - 1
+    return counts
 
 
 def _late_heads(

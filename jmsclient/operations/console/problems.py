@@ -6,14 +6,14 @@ The functions perform no I/O. The web page and `jmsclient top` display the texts
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Literal
 
 from jmsclient.operations.console.destinations import PAUSE_KINDS
+from jmsclient.operations.console.replicas import NO_REPLICA
 from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
-from jmsclient.operations.console.triggers import NO_REPLICA
 
 SLOW_RUN_FACTOR = 3
 """A handler run is reported as slow when it takes this many times its trigger's 99th percentile duration."""
@@ -114,8 +114,7 @@ def unknown_parts(overview: Json, destinations: list[Json]) -> list[str]:
     parts = [] if overview["dead_letters_exact"] else ["the number of dead letters"]
     depths = sorted(row["name"] for row in destinations if row["role"] == "consumed" and row["messages_current"] is None)
     if depths:
-        names = ", ".join(depths) if len(depths) <= MAX_UNKNOWN_NAMES else pluralize(len(depths), "destination")
-        parts.append(f"the full backlog of {names}")
+        parts.append(f"the full backlog of {_names_or_count(depths, 'destination')}")
     if unread := overview["history"].get("in_doubt_unread"):
         parts.append(f"whether {pluralize(unread, 'newer parked message needs', 'newer parked messages need')} a person")
     return parts
@@ -207,9 +206,7 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
     row_key = f"trigger:{trigger['key']}"
     key = f"state:{row_key}"
     resume = {"act": "resume_trigger", "on": [trigger["key"]]}
-    title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {state}"
-    if trigger["processes_in_state"] < trigger["processes"]:
-        title += f" in {trigger['processes_in_state']} of {trigger['processes']} workers"
+    title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {trigger['state_text']}"
     if state == "failed":
         yield Problem(key, "wrong", title, f"{reason}. Restart the worker.", about=row_key)
     elif reason == "history_unavailable":
@@ -224,10 +221,23 @@ def _state_problems(trigger: Json, outage: Problem | None) -> Iterator[Problem]:
         explanation = trigger["suspension"] or "Fix the cause, then resume it."
         yield Problem(key, "wrong", title, f"Its messages keep failing. {explanation}", "Resume", act=resume, about=row_key)
     elif state != "enabled":
-        yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
+        yield Problem(key, "look", title, _describe_intake(trigger), "Resume", act=resume, about=row_key)
     elif (trigger["election"] or "").startswith(NO_REPLICA):
         text = "A standby takes over once the broker has dropped the last active replica's consumer."
         yield Problem(key, "look", f"{trigger['name']} has no active replica", text, about=row_key)
+
+
+def _describe_intake(trigger: Json) -> str:
+    """Return whether a trigger that is suspended or disabled in some process still receives messages."""
+    if receiving := trigger["receiving"]:
+        return f"It still receives messages in {_names_or_count(receiving, 'worker')}."
+    if trigger["processes_enabled"]:
+        return "It receives no messages until it is resumed, or a standby takes over."
+    return "It receives no messages until it is resumed."
+
+
+def _names_or_count(names: Collection[str], noun: str) -> str:
+    return ", ".join(names) if len(names) <= MAX_UNKNOWN_NAMES else pluralize(len(names), noun)
 
 
 def _long_run_problems(trigger: Json, sources: list[Json], now: float) -> Iterator[Problem]:
@@ -263,7 +273,7 @@ def _duplicate_problems(trigger: Json) -> Iterator[Problem]:
 
 def _loss_problems(triggers: list[Json]) -> Iterator[Problem]:
     if losses := {trigger["name"]: at for trigger in triggers if (at := trigger["history_lost_at"])}:
-        names = ", ".join(losses) if len(losses) <= MAX_UNKNOWN_NAMES else pluralize(len(losses), "trigger")
+        names = _names_or_count(losses, "trigger")
         text = (
             f"Parked and outbox messages of {names} may be gone, and a message that is sent again may run twice. "
             "This lasts until history_ttl has passed. If nothing is missing, end it with jmsclient history trust."
@@ -276,6 +286,8 @@ def _in_doubt_problems(overview: Json) -> Iterator[Problem]:
     if overview["counts"]["in_doubt"] and (count := history["needing_person"]):
         title = f"{pluralize(count, 'message is', 'messages are')} In Doubt"
         text = "Processing may be incomplete. A copy is kept until you decide."
+        if names := [row["name"] for row in history["parked"] if row["needing_person"]]:
+            text = f"Parked by {_names_or_count(names, 'trigger')}. {text}"
         if history["in_doubt_unread"]:
             title = f"At least {title}"
         elif not history["in_doubt_exact"]:

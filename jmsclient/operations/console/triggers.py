@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
-from jmsclient.operations.console.text import Json, as_text, process_name, short_name
+from jmsclient.operations.console.replicas import election_fields
+from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.worker.status import TriggerStatus
 
-NO_REPLICA = "no replica"
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
@@ -98,7 +98,10 @@ class TriggerMetrics:
             "suspension": next(suspensions, None),
             "processes": len(statuses),
             "processes_in_state": sum(status["state"] == worst_status["state"] for status in statuses),
-            "election": _describe_election(statuses),
+            "processes_enabled": sum(status["state"] == "enabled" for status in statuses),
+            "receiving": [process.name for process, status in process_statuses if _is_receiving(status)],
+            "state_text": _describe_state(worst_status["state"], statuses),
+            **election_fields(process_statuses),
             "concurrency": sum(status["concurrency"] for status in consuming or statuses[:1]),
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),
@@ -116,13 +119,10 @@ class TriggerMetrics:
         }
 
 
-def _describe_election(statuses: Sequence[TriggerStatus]) -> str | None:
-    """Return the active replica and the number of standbys, or None if no process stands by.
+def _is_receiving(status: TriggerStatus) -> bool:
+    return status["state"] == "enabled" and status["role"] != "standby"
 
-    Only standbys are asked, because the last status of a frozen replica still calls it active.
-    """
-    standbys = [status for status in statuses if status["role"] == "standby"]
-    if not standbys:
-        return None
-    active = sorted({process_name(owner) for status in standbys if (owner := status["active_replica"])})
-    return as_text(f"{' and '.join(active) or NO_REPLICA} active, {len(standbys)} on standby")
+
+def _describe_state(state: str, statuses: Sequence[TriggerStatus]) -> str:
+    count = sum(status["state"] == state for status in statuses)
+    return state if count == len(statuses) else f"{state} in {count} of {len(statuses)} workers"

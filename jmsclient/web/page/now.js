@@ -5,7 +5,7 @@ import { button, h, icon, wrappable } from "./elements.js";
 import { performAction } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { triggersTable } from "./triggers.js";
-import { clockTime, duration, elapsed, elapsedElement, number, pluralize } from "./words.js";
+import { clockTime, dateTime, duration, elapsed, elapsedElement, number, pluralize } from "./words.js";
 
 export function nowView() {
 	const { destinations, triggers, workers, headline, summary } = page.now;
@@ -18,7 +18,7 @@ export function nowView() {
 		h(
 			"div",
 			{ key: "columns", class: "columns" },
-			h("div", null, triggersTable(triggers), destinationsTable(destinations)),
+			h("div", null, triggersTable(triggers), parkedSection(page.now.history), replicasSection(triggers), destinationsTable(destinations)),
 			h(
 				"aside",
 				null,
@@ -58,12 +58,36 @@ function problemRow(problem) {
 	);
 }
 
-const sideSection = (id, title, content) =>
+const section = (id, title, content) =>
 	h("section", { class: "part", key: id, "aria-labelledby": id }, h("h2", { id }, title), content);
 const metric = (key, name, note, value) =>
 	h("div", { key }, h("dt", null, wrappable(name), h("small", null, wrappable(note))), h("dd", null, value));
 const listOrEmpty = (tag, kind, rows, emptyText) =>
 	rows.length ? h(tag, { class: kind }, rows) : h("p", { class: "none" }, emptyText);
+
+const triggerFacts = (key, name, lines) =>
+	h("div", { key }, h("dt", null, wrappable(name)), h("dd", null, lines));
+
+/** Return each trigger's parked messages by what they wait for. This includes the triggers that no worker runs now. */
+function parkedSection({ parked = [] }) {
+	const phrases = (counts) =>
+		counts.phrases.map((phrase, index) => h("a", { href: hashFor("in-doubt"), class: !index && counts.needing_person > 0 && "long" }, phrase));
+	const rows = parked.map((counts) => triggerFacts(counts.key, counts.name, phrases(counts)));
+	return rows.length > 0 && section("parked", "Parked messages", h("dl", { class: "per-trigger" }, rows));
+}
+
+/** Return the role of each replica and the latest hand-over, for the triggers that elect an active replica. */
+function replicasSection(triggers) {
+	const rows = triggers
+		.filter((trigger) => trigger.replicas.length)
+		.map(({ key, name, replicas, hand_over: handOver }) =>
+			triggerFacts(key, name, [
+				replicas.map(({ worker, role, text }) => h("span", null, `${worker} `, h(role === "active" ? "strong" : "small", null, text))),
+				handOver && h("p", null, `Latest hand-over, ${dateTime(handOver.at)}: ${handOver.text}`),
+			]),
+		);
+	return rows.length > 0 && section("replicas", "Replicas", h("dl", { class: "per-trigger" }, rows));
+}
 
 const workerRow = (worker) =>
 	worker.state === "alive"
@@ -75,13 +99,13 @@ const workerRow = (worker) =>
 				h("span", { class: "long" }, icon("wrong"), worker.state),
 			);
 const workersSection = (workers) =>
-	sideSection("workers", "Workers", listOrEmpty("dl", "figures", workers.map(workerRow), "No workers found."));
+	section("workers", "Workers", listOrEmpty("dl", "figures", workers.map(workerRow), "No workers found."));
 
 function historySection({ items = [], error }) {
 	const rows = items.map((item) =>
 		metric(item.name, item.name.replace(/^sqlite:.*\//, "sqlite:…/"), "latency", duration(item.seconds)),
 	);
-	return sideSection("history", "History", listOrEmpty("dl", "figures", rows, error ?? "None, so duplicates are not detected."));
+	return section("history", "History", listOrEmpty("dl", "figures", rows, error ?? "None, so duplicates are not detected."));
 }
 
 function outboxSection({ items = [], error } = {}) {
@@ -93,7 +117,7 @@ function outboxSection({ items = [], error } = {}) {
 		const lines = counts.map((count) => h("div", null, count));
 		return metric(`${backlog.trigger} ${backlog.destination} ${backlog.brokers}`, backlog.name, note, lines);
 	});
-	return (rows.length > 0 || Boolean(error)) && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows, error));
+	return (rows.length > 0 || Boolean(error)) && section("outbox", "Outbox", listOrEmpty("dl", "figures", rows, error));
 }
 
 /** Return an event as at most two lines, which open to its whole text. */
@@ -104,4 +128,4 @@ const eventRow = (entry) =>
 		h("time", null, clockTime(entry.at).slice(0, 5)),
 		h("details", null, h("summary", { title: entry.text }, wrappable(entry.text))),
 	);
-const logSection = (log) => sideSection("log", "Recent events", listOrEmpty("ol", "log", log.map(eventRow), "No recent events."));
+const logSection = (log) => section("log", "Recent events", listOrEmpty("ol", "log", log.map(eventRow), "No recent events."));

@@ -2,7 +2,7 @@
 
 import { button, h, icon, withVisibleSpaces } from "./elements.js";
 import { performAction } from "./server.js";
-import { hashFor } from "./state.js";
+import { hashFor, page } from "./state.js";
 import { cell, row, table } from "./tables.js";
 import { duration, elapsed, number, pluralize, rate } from "./words.js";
 
@@ -15,9 +15,12 @@ export function triggersTable(triggers) {
 		return row(
 			`trigger:${trigger.key}`,
 			trigger.name,
-			trigger.state !== "enabled"
-				? trigger.state
-				: (trigger.election ?? (sources !== trigger.name && h("span", { class: "from" }, `from ${sources}`))),
+			[
+				trigger.state !== "enabled"
+					? trigger.state_text
+					: sources !== trigger.name && h("span", { class: "from" }, `from ${sources}`),
+				parkedNote(page.now.history.parked?.find((counts) => counts.key === trigger.key)),
+			],
 			[
 				cell(
 					[
@@ -67,9 +70,28 @@ export function triggersTable(triggers) {
 	);
 }
 
+/** Return a trigger's parked messages in a few words. Only those that need a person ask for attention. */
+function parkedNote(counts) {
+	if (!counts) return null;
+	const total = counts.needing_person + counts.unread + counts.rerunning + counts.untaken + counts.followers;
+	return counts.needing_person
+		? h("span", { class: "parked long" }, icon("wrong"), counts.phrases[0])
+		: h("span", { class: "parked" }, `${number(total)} parked`);
+}
+
+/** Return the buttons that apply to some process. A trigger can be suspended in one worker, and enabled in another. */
+function stateButtons({ key, processes, processes_enabled: enabled }) {
+	const item = (label, act, text) => h("li", null, button(label, () => performAction({ act, on: [key] })), h("span", null, text));
+	const isMixed = enabled > 0 && enabled < processes;
+	const where = isMixed ? " in every worker" : "";
+	return [
+		enabled > 0 && item("Suspend", "suspend", `Stops receiving messages${where} until resumed.`),
+		enabled < processes && item("Resume", "resume_trigger", `Starts receiving messages${where} again.`),
+	];
+}
+
 function triggerDetails(trigger) {
 	const stuck = trigger.long_runs;
-	const enabled = trigger.state === "enabled";
 	const buffers = trigger.read_ahead.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
 	const free = (runs, name) =>
 		performAction(
@@ -115,14 +137,7 @@ function triggerDetails(trigger) {
 					button(`Free all ${stuck.length}`, () => free(stuck, `all ${stuck.length}`)),
 					h("span", null, "Their messages are redelivered."),
 				),
-			h(
-				"li",
-				null,
-				button(enabled ? "Suspend" : "Resume", () =>
-					performAction({ act: enabled ? "suspend" : "resume_trigger", on: [trigger.key] }),
-				),
-				h("span", null, enabled ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
-			),
+			stateButtons(trigger),
 		),
 		h("p", null, `Skipped ${pluralize(trigger.duplicates, "duplicate")} since the workers started.`),
 		Boolean(buffers) && h("p", null, `Reads ahead ${buffers}. Discarded since the workers started: ${trigger.discarded}.`),
