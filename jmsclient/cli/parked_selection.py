@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 from tempfile import SpooledTemporaryFile
 from typing import NamedTuple, Self
 
-from jmsclient.history.commands import Entry, State
+from jmsclient.history.commands import Decide, Entry, SeenState
+from jmsclient.history.decisions import seen_state
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
 
@@ -21,12 +22,19 @@ MAX_MEMORY_BYTES = 4 << 20
 
 
 class SelectedMessage(NamedTuple):
-    """The key of a selected message. Its `attempt` changes if it runs again."""
+    """The key of a selected message, and its `SeenState`."""
 
     trigger: str
     id: str
     source: str
     attempt: int
+    decision: str | None
+    decided_by: str | None
+
+    def command(self, decision: str, by: str) -> Decide:
+        """Return a decision that the store refuses if the message was decided, or has run again, since it was selected."""
+        seen = SeenState(self.attempt, self.decision, self.decided_by)
+        return Decide(trigger=self.trigger, id=self.id, source=self.source, token="", decision=decision, by=by, seen=seen)
 
 
 class ParkedSelection:
@@ -44,13 +52,18 @@ class ParkedSelection:
         self.groups[message.trigger, message.reason] += 1
         if len(self.first) < PREVIEW_ROWS:
             self.first.append(replace(message, envelope=b"", has_envelope=False))
-        self._file.write(json.dumps([message.trigger, message.id, message.source, message.attempt]).encode() + b"\n")
+        self._file.write(json.dumps([message.trigger, message.id, message.source, *seen_state(message)]).encode() + b"\n")
 
     def pages(self) -> Iterator[list[SelectedMessage]]:
         """Yield the messages in the order in which they were added."""
         self._file.seek(0)
         while page := [SelectedMessage(*json.loads(line)) for line in islice(self._file, PAGE_SIZE)]:
             yield page
+
+    def among(self, messages: Iterable[ParkedMessage]) -> Iterator[ParkedMessage]:
+        """Yield those of a later listing's messages that were selected, and have neither been decided nor run since."""
+        selected = {hash(key) for page in self.pages() for key in page}  # a hash needs a tenth of a key's memory
+        return (each for each in messages if hash((each.trigger, each.id, each.source, *seen_state(each))) in selected)
 
     def __enter__(self) -> Self:
         return self
@@ -59,22 +72,10 @@ class ParkedSelection:
         self._file.close()
 
 
-def still_undecided(history: DocumentHistory, messages: Sequence[SelectedMessage]) -> list[SelectedMessage]:
-    """Leave out the messages that were decided, or ran again, after they were selected."""
-    entries = entries_of(history, messages)
-    return [message for message, entry in zip(messages, entries, strict=True) if _is_undecided(entry, message.attempt)]
-
-
-def entries_of(history: DocumentHistory, messages: Sequence[SelectedMessage | ParkedMessage]) -> list[Entry | None]:
+def entries_of(history: DocumentHistory, messages: Sequence[ParkedMessage]) -> list[Entry | None]:
     """Look up each message's entry, with one call per trigger."""
     ids_by_trigger = defaultdict(list)
     for message in messages:
         ids_by_trigger[message.trigger].append((message.id, message.source))
     entries = {trigger: iter(history.lookup_many(trigger, ids)) for trigger, ids in ids_by_trigger.items()}
     return [next(entries[message.trigger]) for message in messages]
-
-
-def _is_undecided(entry: Entry | None, attempt: int) -> bool:
-    if entry is None or entry.attempt != attempt:
-        return False
-    return entry.decision is None if entry.state is State.IN_DOUBT else entry.state is State.PROCESSING and not entry.lease_alive

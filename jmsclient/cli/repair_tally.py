@@ -1,6 +1,12 @@
-"""Counts the work of a command that retries or drops dead letters, so that it can describe its state after a lost connection."""
+"""Counts the work of a command that changes messages, so that it can say what is done and what is unknown after a lost reply."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError, RequestTimeoutError
+from jmsclient.operations.action_results import result_of
 
 
 class RepairTally:
@@ -18,9 +24,20 @@ class RepairTally:
         self._unfinished, self._may_repeat = count, may_repeat
 
     def record(self, count: int, *, is_done: bool = True) -> None:
-        """Record the result of some messages, which have either left the queue or remain on it."""
+        """Record the result of some messages, which is either done or refused."""
         self._unfinished -= count
         self._done += count if is_done else 0
+
+    @contextmanager
+    def explaining(self) -> Iterator[None]:
+        """Add `describe` to an error that leaves the result unknown."""
+        try:
+            yield
+        except JmsClientError as error:
+            if result_of(error).kind != "unknown":
+                raise
+            error_class = type(error) if isinstance(error, HistoryUnavailableError | RequestTimeoutError) else ConnectionLostError
+            raise error_class(f"{error}; {self.describe()}") from error
 
     def describe(self) -> str:
         """Return what is done, what is unknown, and how to finish."""

@@ -60,6 +60,10 @@ class TriggerStatus(TypedDict):
     concurrency: int
     running: int
     long_runs: list[LongRun]
+    freed_runs: list[LongRun]
+    """The calls that an operator has freed, and that have not returned yet."""
+    in_doubt: str | None
+    """The trigger's `in_doubt`, or "resolver" if it has one. It decides what becomes of a freed call's message."""
     median: float | None
     p99: float | None
     kept: int
@@ -136,6 +140,7 @@ def status_of(run: ReportingRun) -> ProcessStatus:
 def read_status(stored: Mapping[str, Any]) -> ProcessStatus:
     """Return another process's status, with an empty value in each field that was added to its format after it was written."""
     added: dict[str, Any] = {"subscriptions": {}, "jndi_addresses": [], "read_ahead": [], "history_lost": None, "suspension": None}
+    added |= {"freed_runs": [], "in_doubt": None}
     added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0, "role": None, "active_replica": None}
     return cast(ProcessStatus, {"problems": [], **stored, "triggers": [added | trigger for trigger in stored["triggers"]]})
 
@@ -192,6 +197,8 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         concurrency=declaration.concurrency,
         running=min(declaration.concurrency, sum(pipeline.calls for pipeline in trigger.pipelines)),
         long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MAX_LONG_RUNS],
+        freed_runs=[LongRun(id=item.id, token=item.token, seconds=age, where=line) for item, age, line in trigger.freed_runs()],
+        in_doubt="resolver" if declaration.resolver else declaration.policy,
         median=durations[len(durations) // 2] if durations else None,
         p99=durations[len(durations) * 99 // 100] if durations else None,
         kept=buffer["buffered"] - buffer["buffered_taken"],

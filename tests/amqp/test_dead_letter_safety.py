@@ -76,7 +76,7 @@ def test_retry_on_artemis_succeeds_only_if_target_routes_to_a_queue(artemis_url,
     send(artemis_url, name)
     url, target = artemis_url.replace("tester", user), target.format(address=address, queue=queue)
     arguments = ["--all", "--url", url, "--queue", name, "--to", target]
-    result = CliRunner().invoke(retry, arguments, input="n\n" if requeued else "y\n", standalone_mode=False)
+    result = CliRunner().invoke(retry, arguments, input="n\n" if requeued and user == "tester" else "y\n", standalone_mode=False)
     assert result.return_value == (0 if requeued else 1)
     assert receive_all(artemis_url, f"{address}::{queue}" if requeued else name) == ["order"]
 

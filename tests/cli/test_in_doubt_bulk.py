@@ -54,7 +54,17 @@ def test_only_previewed_messages_that_are_still_undecided_are_decided(history, m
     assert main(["in-doubt", "decide", "--all", "--duplicate"]) == 0
     assert undecided(history) == "d"
     assert history.get(ORDERS, "a").decision == "new"
-    assert capsys.readouterr().err == "skipping 1 that changed after the preview\ndeciding: 1 of 2\ndeciding: 2 of 2\n"
+    skipped = "skipping orders a, which changed after it was selected: bob has decided: run it again\n"
+    assert capsys.readouterr().err == skipped + "".join(f"deciding: {number} of 3\n" for number in (1, 2, 3))
+
+
+def test_later_listing_keeps_only_the_unchanged_messages_of_the_preview(history):
+    with ParkedSelection() as selection:
+        for message in history.in_doubt():
+            selection.add(message)
+        history.decide(ORDERS, "a", "duplicate", "bob", source="uuid")
+        history.park(ORDERS, "d", source="uuid", token="t", envelope=b"", reason="timeout")
+        assert sorted(message.id for message in selection.among([*history.in_doubt(), *history.decided()])) == ["b", "c"]
 
 
 @pytest.mark.parametrize(

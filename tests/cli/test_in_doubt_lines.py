@@ -105,6 +105,13 @@ def test_bulk_decision_leaves_the_followers(ship, run, decision, tmp_path, monke
     monkeypatch.chdir(tmp_path)
     connect("embedded:?store=store.db").close()
     assert "leaving 2 that wait behind another message" in run(f"in-doubt decide --all --yes {decision}").err
+    with_unfinished_step = [] if "--requeue" in decision else ["a1", "b1"]
+    assert ship.undecided() == sorted(["a2", "a3", *with_unfinished_step])
+
+
+def test_bulk_decision_takes_unfinished_steps_only_by_their_reason(ship, run):
+    assert "leaving 2 with an unfinished step" in run("in-doubt decide --all --yes --duplicate").err
+    assert "skips the handler's remaining steps" in run("in-doubt decide --all --yes --duplicate --reason step").err
     assert ship.undecided() == ["a2", "a3"]
 
 

@@ -1,8 +1,11 @@
-"""`--to` asks before it uses a queue that the broker reports as missing."""
+"""`--to` asks before it uses a queue that the broker reports as missing, or that cannot be checked."""
+
+import io
 
 import pytest
 
 from jmsclient import connect
+from jmsclient.cli.main import main
 from jmsclient.history import open_history
 from jmsclient.history.commands import Complete, Outgoing
 from jmsclient.history.outbox import OutboxQueue
@@ -57,6 +60,16 @@ def test_missing_queue_is_used_with_consent(run, command, options, answer):
 @pytest.mark.parametrize("command", COMMANDS)
 def test_existing_queue_needs_no_consent(run, command):
     assert run(command, "--to billing") == (True, True, False)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize(("answer", "is_sent"), [(b"n\n", False), (b"y\n", True), (b"", True)])
+@pytest.mark.slow_except(1)
+def test_name_that_cannot_be_checked_is_asked_about(run, monkeypatch, command, answer, is_sent):
+    monkeypatch.setattr("jmsclient.cli.target_check.check_target", lambda *_: "unchecked")
+    monkeypatch.setattr("sys.stdin", io.StringIO(answer.decode()))
+    exit_code = main(f"{COMMANDS[command]} --to billing --url {STORE} --history {HISTORY}".split())
+    assert exit_code == (0 if is_sent else 130)
 
 
 def test_dry_run_only_warns(run):

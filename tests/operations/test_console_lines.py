@@ -43,8 +43,9 @@ def test_list_has_followers_apart_and_bulk_actions_leave_them(shop, ship):
     assert (follower["state"], follower["head"]) == ("behind", "a1")
     assert "It needs no decision." in follower["steps"][-1]["text"]
 
-    assert "2 left to run in order" in shop.act("duplicate", head["key"], *keys)["text"]
-    assert ship.undecided() == ["a2", "a3"]
+    text = shop.act("duplicate", head["key"], *keys)["text"]
+    assert ("1 refused: it has an unfinished step" in text, "2 left to run in order" in text) == (True, True)
+    assert ship.undecided() == ["a1", "a2", "a3"]
     assert shop.act("new", *keys, reason="behind")["count"] == 2
 
 

@@ -122,7 +122,7 @@ def test_overview_reports_the_progress_of_an_action(shop, monkeypatch):
     store_refused(shop, 2)
     seen = []
     monkeypatch.setattr(
-        "jmsclient.operations.refused_messages.Refusal.resolve", lambda *_, **__: seen.extend(shop.get("now")["actions"])
+        "jmsclient.operations.refused_messages.Refusal.resolve", lambda *_, **__: seen.extend(shop.get("now")["actions"]) or True
     )
     shop.act("drop", *shop.get("outbox")["items"][0]["keys"])
     assert seen == [{"act": "drop", "by": "ada", "done": done, "total": 2} for done in (0, 1)]

@@ -2,6 +2,7 @@
 
 import io
 
+import click
 import pytest
 
 from jmsclient.cli.main import main
@@ -91,3 +92,10 @@ def test_every_store_deletes_only_the_chosen_held_messages(history):
     for refusal in (first, second):
         refusal.resolve(retry=False)
     assert [row[2] for row in store.take(queue, "relay", 60)] == [b"b2"]
+
+
+def test_messages_that_a_colleague_retries_during_the_question_are_not_dropped(outbox, missing, drop, monkeypatch):
+    monkeypatch.setattr(click, "confirm", lambda *_, **__: refusals_in(outbox.store)[0].resolve(retry=True))
+    _, out, err = drop()
+    assert (out, "skipping 1 that changed" in err) == ("2 dropped, including 1 held\n", True)
+    assert len(outbox.store.peek(QUEUE)) == 4

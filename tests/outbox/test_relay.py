@@ -204,7 +204,7 @@ def test_interrupted_retry_to_another_destination_can_be_repeated(store, refuse,
     with monkeypatch.context() as patch:
         patch.setattr(Refusal, "resolve", fail)
         command("retry --all --destination ordres --to billing", 1)
-    assert command("retry --all --to billing") == "2 queued again for billing\n"
+    assert command("retry --all --to billing --yes") == "2 queued again for billing\n"
 
 
 def test_retry_to_another_destination_takes_the_held_messages_along_in_order(outbox, store, refuse, command, broker, receive):
@@ -215,7 +215,8 @@ def test_retry_to_another_destination_takes_the_held_messages_along_in_order(out
     assert "2 destinations (/exchanges/billing/paid, ordres); add --destination" in command("retry --all --to billing", 2)
     assert "name is missing" in command("retry --all --to queue:///", 2)
     assert (
-        command("retry --all --destination /exchanges/billing --to billing") == "2 queued again for billing, followed by 2 held\n"
+        command("retry --all --destination /exchanges/billing --to billing --yes")
+        == "2 queued again for billing, followed by 2 held\n"
     )
     with outbox.relay(broker):
         received = sorted(receive("billing", 4), key=lambda message: message.body[0])
@@ -243,7 +244,7 @@ def test_unreadable_message_is_not_redirected(store, refuse, command, database):
     refuse()
     with database:
         database.execute("UPDATE jmsclient_outbox SET envelope = x'00' WHERE order_key = 'd'")
-    assert command("retry --all --to other", 1).startswith("1 queued again for other\nunreadable-2 is unreadable")
+    assert command("retry --all --to other --yes", 1).startswith("1 queued again for other\nunreadable-2 is unreadable")
     assert "unreadable-2" in command("show unreadable-2")
 
 

@@ -11,6 +11,7 @@ from functools import cache
 from jmsclient.concurrency.queries import CachedQuery
 from jmsclient.destination import Destination, with_display_names
 from jmsclient.history.outbox import APPLICATION, OutboxBacklog, OutboxQueue, OutboxStore, with_delayed
+from jmsclient.operations.action_results import DONE, ActionResult, refused
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey, digest
 from jmsclient.operations.console.polled_query import MAX_TTL, MIN_TTL
@@ -114,7 +115,7 @@ def refusals_by_key(deployment: Deployment) -> dict[MessageKey, Refusal]:
 
 def key_of(refusal: Refusal) -> MessageKey:
     stored = refusal.stored
-    return MessageKey(REFUSED, refusal.uuid, stored.queue.trigger, digest((stored.queue, stored.position)))
+    return MessageKey(REFUSED, refusal.uuid, stored.queue.trigger, digest((stored.queue, stored.position, refusal.destination)))
 
 
 def group_of(refusal: Refusal) -> str:
@@ -151,14 +152,15 @@ def _group_row(name: str, members: dict[MessageKey, Refusal]) -> Json:
 
 def resolve_refusals(
     deployment: Deployment, keys: Collection[MessageKey], *, retry: bool, target: Destination | None
-) -> Iterator[tuple[MessageKey, str | None]]:
-    """Retry or drop those of the messages that are still refused. Yield each key with None, or with the reason for a failure."""
+) -> Iterator[tuple[MessageKey, ActionResult]]:
+    """Retry or drop those of the messages that are still refused. Yield the result of each."""
     selected = {key: refusal for key, refusal in refusals_by_key(deployment).items() if key in keys}
     unreadable = {refusal for refusal, held in redirect(selected.values(), target) if held is None} if target else set()
+    resolved = []
     for key, refusal in selected.items():
         if refusal in unreadable:
-            yield key, "it is unreadable, so its destination cannot be changed"
-        else:
-            refusal.resolve(retry=retry)
-            yield key, None
-    release_followers(set(selected.values()) - unreadable)
+            yield key, refused("it is unreadable, so its destination cannot be changed")
+        elif refusal.resolve(retry=retry):
+            resolved.append(refusal)
+            yield key, DONE
+    release_followers(resolved)

@@ -11,7 +11,7 @@ import secrets
 import time
 from collections.abc import Collection, Iterator
 
-from jmsclient.errors import IllegalStateError, JmsClientError
+from jmsclient.errors import IllegalStateError, JmsClientError, RequestTimeoutError
 from jmsclient.history.notices import HEARTBEATS, NoticeBoard
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
@@ -21,6 +21,7 @@ from jmsclient.worker.status import OperatorRequest, process_state, read_status
 REQUEST_TTL = 20.0
 """Seconds for which a request stays in the history, and for which the console waits for the responses."""
 POLL_INTERVAL = 0.2
+_NO_RESPONSE = "no response"
 
 
 class WorkerProcesses:
@@ -54,7 +55,8 @@ class WorkerProcesses:
             An error message for each process that did not apply the request.
 
         Raises:
-            JmsClientError: No process applied the request.
+            IllegalStateError: No process applied the request.
+            RequestTimeoutError: No process has confirmed the request, but one may still apply it.
         """
         trigger = request["trigger"]
         processes, failures = self._deployment.query_processes(request)
@@ -66,12 +68,19 @@ class WorkerProcesses:
                 if run not in directly_reached_runs and process.state != "dead" and process.runs(trigger)
             }
             remote_failures = self._post(request, remote_processes) if remote_processes else []
+            lacks_answer = bool(failures) or any(failure.endswith(_NO_RESPONSE) for failure in remote_failures)
         except JmsClientError as error:
-            remote_processes = {}
+            remote_processes, lacks_answer = {}, True
             remote_failures = [f"other workers may not have received the command ({error})"]
         if not directly_reached_runs and len(remote_failures) >= len(remote_processes):
-            raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
+            raise (RequestTimeoutError if lacks_answer else IllegalStateError)(
+                "; ".join(failures + remote_failures) or "no worker runs this trigger"
+            )
         return failures + remote_failures
+
+    def snapshots(self) -> list[ProcessSnapshot]:
+        """Return the latest status of each process. Raises HistoryUnavailableError."""
+        return list((self.from_heartbeats() | self.query_directly()[0]).values())
 
     def is_running_any(self, tokens: Collection[str]) -> bool:
         """Return whether one of these long handler runs is still listed by a process, or that is unknown."""
@@ -96,7 +105,7 @@ class WorkerProcesses:
         return [
             f"{process.name}: {error}"
             for process in remote_processes.values()
-            if (error := process.answers.get(request_id, "no response"))
+            if (error := process.answers.get(request_id, _NO_RESPONSE))
         ]
 
     def _boards(self) -> list[NoticeBoard]:

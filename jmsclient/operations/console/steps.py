@@ -6,12 +6,13 @@ import json
 
 from jmsclient.history import DocumentHistory, ParkedMessage, Step
 from jmsclient.history.step_decisions import steps_of
+from jmsclient.operations.console.decisions import step_version
 from jmsclient.operations.console.text import Json, as_text
 
 
 def step_fields(history: DocumentHistory, parked: ParkedMessage, *, with_results: bool) -> Json:
     """Return the message's `recorded_steps`, if it has any. A result is JSON text, and is as confidential as a body."""
-    rows = [_row(step, with_results) for step in steps_of(history, parked)]
+    rows = [_row(step, with_results) | {"seen": step_version(parked, step)} for step in steps_of(history, parked)]
     return {"recorded_steps": rows} if rows else {}
 
 

@@ -1,6 +1,7 @@
 /* Status messages, and the dialogs for confirmations, the token and keyboard help. */
 
 import { $, button, h, patch } from "./elements.js";
+import { number } from "./words.js";
 
 let hideTimer = 0;
 export function showStatus(text, isError) {
@@ -58,7 +59,7 @@ export async function promptForDestination({ title, text }) {
 
 /** Return the JSON text that the user enters as a step's result, "" for none, or null on cancel. */
 export async function promptForResult({ title, text, required, yes = "It happened" }) {
-	const oninput = ({ target }) => target.setCustomValidity(isJson(target.value.trim() || "null") ? "" : 'Put text in double quotes: "paid".');
+	const oninput = ({ target }) => target.setCustomValidity(resultProblem(target.value.trim(), required));
 	const input = { id: "result", required, oninput, autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
 	const confirmed = await showDialog([
 		h("h2", { id: "asked" }, title),
@@ -69,12 +70,16 @@ export async function promptForResult({ title, text, required, yes = "It happene
 	return confirmed ? $("result").value.trim() : null;
 }
 
-function isJson(text) {
+const MAX_RESULT_BYTES = 4096; // the most that a history stores
+
+/** Return why the server would refuse this result, or "". */
+function resultProblem(text, required) {
+	if (!text) return required ? "Enter the step's result. Spaces alone are no result." : "";
 	try {
-		JSON.parse(text);
-		return true;
-	} catch {
-		return false;
+		const bytes = new TextEncoder().encode(JSON.stringify(JSON.parse(text))).length;
+		return bytes > MAX_RESULT_BYTES ? `This result has ${number(bytes)} bytes, and the limit is ${number(MAX_RESULT_BYTES)}.` : "";
+	} catch (error) {
+		return /^[{["]/.test(text) ? `This is not valid JSON: ${error.message}` : 'Put text in double quotes: "paid".';
 	}
 }
 

@@ -71,6 +71,12 @@ const groupRow = (group, { heading, source }, open) =>
 /** Return whether most of the group's messages have its `text`, so that the text can stand for the group. */
 const hasTypicalText = (group) => group.text_count * 2 > group.count;
 
+/** Describe a group whose listed messages were all acted on. Only a refresh shows whether some have failed again. */
+const afterLastText = (group) =>
+	page.retried.has(group.reason)
+		? "The listed messages were retried or dropped. A retried one returns here if it fails again, so refresh the list."
+		: "The listed messages were dropped.";
+
 function groupDetails(group, { heading, explanation, facts, all }, state) {
 	const share = `${number(group.text_count)} of ${number(group.count)} have this text. The list shows the other texts.`;
 	const ownText = (message) => (message.text !== group.text || !hasTypicalText(group)) && message.text;
@@ -83,7 +89,7 @@ function groupDetails(group, { heading, explanation, facts, all }, state) {
 		h("p", { class: "lead" }, hasTypicalText(group) ? wrappable(group.text) : "The texts differ. The list shows each."),
 		explanation && h("p", { class: "facts" }, explanation),
 		hasTypicalText(group) && group.text_count < group.count && h("p", { class: "facts" }, share),
-		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : "No messages remain."),
+		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : afterLastText(group)),
 		group.texts?.length > 1 && textFilter(group),
 		all && (chosenText() ? textActions(state, all, chosenText()) : groupActions(state, all, count)),
 		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
@@ -118,5 +124,5 @@ function groupActions(state, all, count) {
 	const keys = [...page.selected];
 	if (keys.length) return repairButtons(state, { on: keys }, pluralize(keys.length, "selected message"), { bulk: true });
 	const name = count ? `all ${number(count)}` : "all";
-	return repairButtons(state, all, name, { bulk: true, disabled: !page.reasons.complete || !count });
+	return repairButtons(state, all.reason ? { ...all, count } : all, name, { bulk: true, disabled: !page.reasons.complete || !count });
 }

@@ -25,7 +25,7 @@ async function retryAskingAboutDoubt(action, confirmation) {
 	const title = `Left ${pluralize(response.left_in_doubt, "message")} In Doubt. Retry anyway?`;
 	const text = "Their handlers may have done their work, which a retry would repeat. Check your own data first.";
 	const on = action.on?.filter((key) => !response.done.includes(key));
-	return performAction({ ...action, on, in_doubt: true }, { title, yes: "Retry anyway", text });
+	return performAction({ ...action, on, count: action.count && action.count - response.count, in_doubt: true }, { title, yes: "Retry anyway", text });
 }
 
 /** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation,
@@ -41,10 +41,11 @@ export function repairButtons(state, selection, name, { bulk = false, disabled =
 	async function redirect() {
 		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: warned(texts.redirect) });
 		const action = { act: "retry", ...selection, to };
-		const missing = to && (await retryAskingAboutDoubt(action))?.missing;
+		const { missing, unchecked } = (to && (await retryAskingAboutDoubt(action))) || {};
 		if (!missing) return;
+		const doubt = unchecked ? `It is unknown whether ${missing} exists` : `The broker has no queue ${missing}`;
 		const text = "No consumer may read the messages there, so check the name.";
-		retryAskingAboutDoubt({ ...action, yes: true }, { title: `The broker has no queue ${missing}. Use it anyway?`, yes: "Use it", text });
+		retryAskingAboutDoubt({ ...action, yes: true }, { title: `${doubt}. Use it anyway?`, yes: "Use it", text });
 	}
 	return h(
 		"div",

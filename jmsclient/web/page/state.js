@@ -17,6 +17,7 @@ export const page = {
 	selected: new Set(),
 	handled: new Map(), // the outcome of each message or group that was acted on since the lists were loaded
 	removed: new Map(), // the number of those messages in each group, including the messages that are not loaded
+	retried: new Set(), // the groups in which some of those messages were retried
 };
 
 /** For each view with a list: its count in the overview, and the endpoints of its groups and of its messages. */
@@ -34,5 +35,6 @@ export function clearLists() {
 	Object.assign(page, { list: null, reasons: null, message: null, listed: null, errorText: null });
 	page.handled.clear();
 	page.removed.clear();
+	page.retried.clear();
 	page.selected.clear();
 }

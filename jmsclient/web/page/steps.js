@@ -10,6 +10,10 @@ const WAIT_ADVICE = "Wait until the step's call cannot arrive any more, and only
 
 export const unfinishedSteps = (message) => (message.recorded_steps ?? []).filter((step) => step.state === "unfinished");
 
+/** Return the steps whose answers have decided the message, and can be changed until a worker runs it. */
+export const answeredSteps = (message) =>
+	(message.recorded_steps ?? []).filter((step) => step.decided_by && step.decided_by === message.decided_by);
+
 export const stepList = ({ recorded_steps: steps }) =>
 	steps?.length > 0 && [
 		h("h2", null, "Steps"),
@@ -52,8 +56,11 @@ function uncalledStepChoice(message, step, action) {
 	);
 }
 
+const answerText = ({ name, state, decided_by: by }) =>
+	`${by} decided that the step ${name} ${state === "done" ? "happened" : "did not happen"}. You can change this until a worker applies it.`;
+
 export function stepChoice(message, step) {
-	const action = { on: [message.key], step: step.name, started_at: step.at };
+	const action = { on: [message.key], seen: [step.seen], step: step.name, started_at: step.at };
 	if (step.is_uncalled) return uncalledStepChoice(message, step, action);
 	async function happened() {
 		const text = `The handler runs again, skips the step and sends its messages. ${WAIT_ADVICE}`;
@@ -72,9 +79,9 @@ export function stepChoice(message, step) {
 	return h(
 		"div",
 		{ key: step.name, class: "choice ask" },
-		h("h2", null, `Check the other service: did the step ${step.name} happen?`),
+		h("h2", null, step.decided_by ? answerText(step) : `Check the other service: did the step ${step.name} happen?`),
 		button([h("b", null, "It happened"), h("small", null, "Runs the handler, which skips this step and sends its messages.")], happened),
-		!step.has_returned &&
+		!(step.has_returned || message.freed_run || step.state === "not_done") &&
 			button([h("b", null, "It did not happen"), h("small", null, "Runs the handler, which calls this step again.")], didNotHappen),
 	);
 }
