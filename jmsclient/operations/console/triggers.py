@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.replicas import election_fields
@@ -75,17 +76,6 @@ class TriggerMetrics:
         consuming = [status for status in statuses if status["role"] != "standby"]
         rates = [self._last_counts[process.status["run"], name][2] for process, _ in process_statuses]
         samples = [self._samples[process.status["run"], name] for process, _ in process_statuses]
-        runs: list[Json] = [
-            {
-                "id": as_text(run["id"] or "(no id)"),
-                "token": run["token"],
-                "where": run["where"],
-                "worker": process.name,
-                "since": process.at - run["seconds"],
-            }
-            for process, trigger in process_statuses
-            for run in trigger["long_runs"]
-        ]
         losses = [process.at - age for process, status in process_statuses if (age := status["history_lost"]) is not None]
         buffers = {str(each): each for status in statuses for each in status["read_ahead"]}
         suspensions = (as_text(text) for status in statuses if (text := status["suspension"]))
@@ -115,8 +105,27 @@ class TriggerMetrics:
             "median": max((status["median"] for status in statuses if status["median"] is not None), default=None),
             "p99": max((status["p99"] for status in statuses if status["p99"] is not None), default=None),
             "rate": None if set(rates) == {None} else sum(filter(None, rates)),
-            "long_runs": sorted(runs, key=lambda run: run["since"]),
+            "long_runs": _run_rows(process_statuses, "long_runs"),
+            "freed_runs": _run_rows(process_statuses, "freed_runs"),
+            "in_doubt": policies.pop() if len(policies := {status["in_doubt"] for status in statuses}) == 1 else None,
         }
+
+
+def _run_rows(
+    process_statuses: list[tuple[ProcessSnapshot, TriggerStatus]], kind: Literal["long_runs", "freed_runs"]
+) -> list[Json]:
+    runs: list[Json] = [
+        {
+            "id": as_text(run["id"] or "(no id)"),
+            "token": run["token"],
+            "where": run["where"],
+            "worker": process.name,
+            "since": process.at - run["seconds"],
+        }
+        for process, trigger in process_statuses
+        for run in trigger[kind]
+    ]
+    return sorted(runs, key=lambda run: run["since"])
 
 
 def _is_receiving(status: TriggerStatus) -> bool:

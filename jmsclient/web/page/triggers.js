@@ -90,6 +90,25 @@ function stateButtons({ key, processes, processes_enabled: enabled }) {
 	];
 }
 
+/** What becomes of a freed handler's message, by the trigger's `in_doubt`. */
+const AFTER_FREE = {
+	park: "Its message will be In Doubt.",
+	run: "Its message runs again at once, beside the old handler, so its work can happen twice. Only an unfinished step parks it.",
+	dead_letter: "Its message becomes a dead letter that is In Doubt.",
+	acknowledge: "Its message is discarded, even if its work is never done.",
+	redeliver: "Its message returns to the broker, and stays In Doubt.",
+	resolver: "The resolver decides its message, which may run again beside the old handler.",
+};
+
+const freedRun = (run) =>
+	h(
+		"p",
+		{ key: run.token },
+		"The freed handler of ",
+		h("a", { href: hashFor("find", run.id), class: "id" }, run.id),
+		` is still running in ${run.where} on ${run.worker}, for ${elapsed(run.since)}.`,
+	);
+
 function triggerDetails(trigger) {
 	const stuck = trigger.long_runs;
 	const buffers = trigger.read_ahead.map((each) => `up to ${pluralize(each.limit, "message")} under ${each.policy}`).join(", and ");
@@ -100,8 +119,8 @@ function triggerDetails(trigger) {
 				title: `Free ${name}?`,
 				yes: "Free",
 				text:
-					"The trigger releases all its messages in that worker and starts new handlers. The old handler cannot be stopped, " +
-					"so its message will be In Doubt." +
+					"The trigger releases all its messages in that worker and starts new handlers. The old handler cannot be stopped. " +
+					(AFTER_FREE[trigger.in_doubt] ?? "Its message is then treated as after a crash, and may run again beside it.") +
 					(trigger.taken ? ` Up to ${pluralize(trigger.taken, "message")} that it has read ahead will be lost.` : ""),
 			},
 		);
@@ -126,7 +145,9 @@ function triggerDetails(trigger) {
 						),
 					),
 				)
-			: h("p", null, trigger.running ? "No handler has run for longer than 10 seconds." : "No handler is running."),
+			: !trigger.freed_runs.length &&
+				h("p", null, trigger.running ? "No handler has run for longer than 10 seconds." : "No handler is running."),
+		trigger.freed_runs.map(freedRun),
 		h(
 			"ul",
 			{ class: "acts" },
