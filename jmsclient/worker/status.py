@@ -36,6 +36,14 @@ class LongRun(TypedDict):
     where: str
 
 
+class HandOverStatus(TypedDict):
+    """A replica took over from the process `previous`, `seconds` ago. `was_released` is false if that had stopped responding."""
+
+    previous: str
+    seconds: float
+    was_released: bool
+
+
 class TriggerStatus(TypedDict):
     """The status of one trigger in one process.
 
@@ -57,6 +65,7 @@ class TriggerStatus(TypedDict):
     """The `Role` of this process if the trigger's replicas elect one that consumes, and otherwise None."""
     active_replica: str | None
     """The elected process, if this one knows that it is alive."""
+    hand_over: HandOverStatus | None
     concurrency: int
     running: int
     long_runs: list[LongRun]
@@ -141,7 +150,7 @@ def read_status(stored: Mapping[str, Any]) -> ProcessStatus:
     """Return another process's status, with an empty value in each field that was added to its format after it was written."""
     added: dict[str, Any] = {"subscriptions": {}, "jndi_addresses": [], "read_ahead": [], "history_lost": None, "suspension": None}
     added |= {"freed_runs": [], "in_doubt": None}
-    added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0, "role": None, "active_replica": None}
+    added |= {"discarded": 0, "duplicates": 0, "dead_lettered": 0, "role": None, "active_replica": None, "hand_over": None}
     return cast(ProcessStatus, {"problems": [], **stored, "triggers": [added | trigger for trigger in stored["triggers"]]})
 
 
@@ -172,6 +181,12 @@ def apply_command(trigger: RunningTrigger, command: str, actor: str, *, grace: f
         trigger.free(tokens, actor)
 
 
+def _hand_over_status(trigger: RunningTrigger) -> HandOverStatus | None:
+    if (hand_over := trigger.hand_over) is None:
+        return None
+    return HandOverStatus(previous=hand_over.previous, seconds=monotonic() - hand_over.at, was_released=hand_over.was_released)
+
+
 def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
     declaration = trigger.declaration
     buffer = trigger.buffer
@@ -194,6 +209,7 @@ def _trigger_status(trigger: RunningTrigger) -> TriggerStatus:
         suspension=trigger.explain_suspension() or None,
         role=trigger.role,
         active_replica=trigger.active_replica,
+        hand_over=_hand_over_status(trigger),
         concurrency=declaration.concurrency,
         running=min(declaration.concurrency, sum(pipeline.calls for pipeline in trigger.pipelines)),
         long_runs=sorted(runs, key=lambda run: -run["seconds"])[:MAX_LONG_RUNS],

@@ -35,7 +35,7 @@ def _is_replaced(process: ProcessSnapshot, replicas: Replicas) -> bool:
     return any(
         hand_over["previous"] == process.status["owner"] and successor.at - hand_over["seconds"] > process.at
         for successor, status in replicas
-        if (hand_over := status.get("hand_over"))
+        if (hand_over := status["hand_over"])
     )
 
 
@@ -54,7 +54,7 @@ def _summary(replicas: Replicas, rows: Sequence[Json]) -> str:
 def _latest_hand_over(replicas: Replicas) -> Json | None:
     hand_overs = []
     for process, status in replicas:
-        if hand_over := status.get("hand_over"):
+        if hand_over := status["hand_over"]:
             previous, successor = as_text(process_name(hand_over["previous"])), as_text(process.name)
             cause = "had stopped or was suspended" if hand_over["was_released"] else "had died or was not responding"
             text = f"{successor} took over from {previous}, which {cause}."

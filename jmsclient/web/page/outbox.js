@@ -14,8 +14,14 @@ export function outboxView() {
 	if (!reasons.items.length && !reasons.waiting.length && !path[2])
 		return emptyState("good", "No refused messages", "Outbox messages that wait, or that the broker refuses, are listed here.", refreshButton());
 	const title = reasons.items.length ? "Refused messages" : "No refused messages";
-	return groupsView(title, "refused", describe, undefined, reasons.waiting.map(waitingSection));
+	return groupsView(title, "refused", describe, undefined, [relayErrors(), reasons.waiting.map(waitingSection)]);
 }
+
+/** Return why the workers' relays cannot send, in the words of the first view. */
+const relayErrors = () =>
+	page.now.problems
+		.filter(({ key }) => key.startsWith("health:relay:"))
+		.map(({ key, title, text }) => h("p", { key, class: "none next" }, wrappable(`${title}. ${text}`)));
 
 /** Return the first waiting messages of one outbox queue. They cannot be selected, because a relay may be sending them. */
 function waitingSection({ trigger, total, items }) {
