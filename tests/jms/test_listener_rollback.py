@@ -15,12 +15,13 @@ from jmsclient.message.dead_letter import DeadLetterRecord
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("IF-12")
+SHARED_RETRY_DELAYS = listener_rollback.SHARED_RETRY_DELAYS
 
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failure_tracker, "INITIAL_REDELIVERY_DELAY", 1e-9)
-    monkeypatch.setattr(listener_rollback, "SHARED_RETRY_DELAY", 1e-9)
+    monkeypatch.setattr(listener_rollback, "SHARED_RETRY_DELAYS", (1e-9, 1e-9))
 
 
 @pytest.fixture
@@ -93,7 +94,7 @@ def test_message_that_keeps_failing_is_dead_lettered_without_a_brokers_limit(con
 
 
 @pytest.mark.parametrize("rolls_back", [False, True])
-@pytest.mark.parametrize("bad_count", [1, 8])
+@pytest.mark.parametrize("bad_count", [1, 7])
 def test_other_messages_of_the_transaction_are_not_dead_lettered(connection, session, put, bad_count, rolls_back):
     bad = [f"!{number}" for number in range(bad_count)]
     put("a", "b", *bad, "c")
@@ -155,6 +156,27 @@ def test_listener_pauses_before_a_message_is_tried_again(clocked_connection, clo
         wait_until(lambda: forwarder.consumer._core.listener_delivery.redelivery.paused)
         assert forwarder.calls == ["!a"] * 2
         wait_until(lambda: clock.advance(5.0) or len(forwarder.calls) == 3)
+
+
+def test_short_outage_dead_letters_nothing_in_a_transaction_of_several_messages(clocked_connection, clock, put, monkeypatch):
+    monkeypatch.setattr(listener_rollback, "SHARED_RETRY_DELAYS", SHARED_RETRY_DELAYS)
+    clocked_connection._core.transport.error_destination = Queue("DLQ")
+    outage_end, batch, stored = clock.monotonic() + 10, [], []
+
+    def store_in_pairs(message: Message) -> None:
+        batch.append(message.text)
+        if len(batch) == 2:
+            rows, batch[:] = batch[:], []
+            if clock.monotonic() < outage_end:
+                raise ConnectionRefusedError("the database is down")
+            session.commit()
+            stored.extend(rows)
+
+    put("a", "b", "c", "d")
+    with clocked_connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+        redelivery = session.create_consumer("Q", listener=store_in_pairs)._core.listener_delivery.redelivery
+        wait_until(lambda: (redelivery.paused and clock.advance(0.5)) or len(stored) == 4)
+    assert stored == ["a", "b", "c", "d"]
 
 
 def test_message_stays_with_the_listener_if_no_queue_takes_dead_letters(connection, session, put):

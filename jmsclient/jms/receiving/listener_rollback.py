@@ -31,12 +31,10 @@ from jmsclient.transport.contract import Arrival
 
 MAX_FAILURES = 9
 """The failures of a message that is alone in its transaction. The move is its tenth delivery, the last that Artemis makes."""
-MAX_SHARED_FAILURES = 2
-"""The failures of a message whose rollback also returns other messages."""
+SHARED_RETRY_DELAYS = (1.0, 10.0)
+"""Seconds before each retry of a message whose rollback also returns other messages. They outlast a short outage."""
 MAX_SHARED_DELIVERIES = 4
 """The delivery count in a transaction of several messages from which a failed message is not tried again."""
-SHARED_RETRY_DELAY = 1.0
-"""Seconds before a message with so few attempts is tried again."""
 
 
 class TransactionControl(Protocol):
@@ -116,17 +114,18 @@ class ListenerRollback:
         key = _identity(arrival)
         self._failures[key] = failures = self._failures.get(key, 0) + 1
         if transaction.messages > 1:
-            is_last = failures >= MAX_SHARED_FAILURES or transaction.highest_delivery_count >= MAX_SHARED_DELIVERIES
-            delay = max(SHARED_RETRY_DELAY, delay_after_failures(failures))
+            is_last = failures > len(SHARED_RETRY_DELAYS) or transaction.highest_delivery_count >= MAX_SHARED_DELIVERIES
+            delay = SHARED_RETRY_DELAYS[min(failures, len(SHARED_RETRY_DELAYS)) - 1]
+            last_delay = delay_after_failures(transaction.highest_delivery_count)  # in an outage, the next message fails too
         else:
             is_last = failures >= MAX_FAILURES
-            delay = delay_after_failures(failures)
+            delay, last_delay = delay_after_failures(failures), 0.0
         if not is_last or self._error_destination(arrival) is None:
             return delay
         self._verdicts[key] = _Verdict(failure_record(self._feed, arrival, error), arrival.delivery_count)
         if len(self._verdicts) > MAX_TRACKED_MESSAGES:
             del self._verdicts[next(iter(self._verdicts))]
-        return delay if failures > MAX_FAILURES else 0.0  # beyond the limit, the dead letter has been refused
+        return delay if failures > MAX_FAILURES else last_delay  # beyond the limit, the dead letter has been refused
 
     def _end_moves(self, next_transaction: OpenTransaction) -> None:
         """Forget the messages that an ended transaction has moved, so that a requeued dead letter reaches the listener."""

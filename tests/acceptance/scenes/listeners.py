@@ -32,7 +32,8 @@ def transfer_with_a_bad_order(stage, orders_per_commit):
             session.commit()
 
     stage.send("a", "b", "bad", "c")
-    with patch.object(listener_rollback, "MAX_FAILURES", 2), stage.connection.create_session(AcknowledgeMode.TRANSACTED) as session:
+    few_attempts = patch.multiple(listener_rollback, MAX_FAILURES=2, SHARED_RETRY_DELAYS=(1.0,))
+    with few_attempts, stage.connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         ledger = session.create_producer(stage.output)
         session.create_consumer(stage.source, listener=transfer)
         lines = stage.texts(stage.output, 6)
