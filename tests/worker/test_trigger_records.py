@@ -153,6 +153,17 @@ def test_later_process_runs_the_backlog_that_the_first_one_has_only_buffered(sho
         wait_until(lambda: shop.runs == ["first", "buffered"])
 
 
+def test_message_that_waits_for_its_batch_counts_as_a_first_delivery(shop):
+    """It has no claim yet, and the next process would doubt it after a kill."""
+
+    def book(orders: list[str]) -> None: ...
+
+    shop.book = book
+    shop.connection.send("orders", "waiting")
+    with shop.worker(batch=10, batch_wait=2 * TIMEOUT):
+        wait_until(lambda: read_facts(shop.history.notices)[TRIGGER].oldest_delivery < time.time())
+
+
 def test_later_process_doubts_a_message_without_a_timestamp_until_the_first_delivery():
     board = LocalNoticeBoard()
     first, later = (TriggerRecord(board, TRIGGER, history_ttl=100, lease=1, wall=time.time) for _ in range(2))
