@@ -14,20 +14,20 @@ from typing import NamedTuple
 from jmsclient.errors import ConfigurationError, JmsClientError
 
 
-class Refusal(NamedTuple):
+class StartRefusal(NamedTuple):
     """An error that would end a start, and the trigger that it concerns, if that is known."""
 
     error: JmsClientError
     trigger: str | None = None
 
 
-_collected: ContextVar[list[Refusal] | None] = ContextVar("jmsclient_refusals", default=None)
+_collected: ContextVar[list[StartRefusal] | None] = ContextVar("jmsclient_refusals", default=None)
 
 
 @contextmanager
-def collecting() -> Iterator[list[Refusal]]:
+def collecting() -> Iterator[list[StartRefusal]]:
     """Collect the block's refusals in this thread, including one that ends the block."""
-    refusals: list[Refusal] = []
+    refusals: list[StartRefusal] = []
     token = _collected.set(refusals)
     try:
         with independent_check():
@@ -62,7 +62,7 @@ def independent_check() -> Iterator[None]:
     except JmsClientError as error:
         if refusals is None:
             raise
-        refusals.append(Refusal(error))
+        refusals.append(StartRefusal(error))
     except Exception:  # after a refusal, a check may fail on the refused value
         if not refusals:
             raise
@@ -88,4 +88,4 @@ def checking_trigger(name: str, explain: Callable[[JmsClientError], JmsClientErr
             raise
         raise explained from error
     if refusals:
-        refusals[count:] = [Refusal(explain(refusal.error), name) for refusal in refusals[count:]]
+        refusals[count:] = [StartRefusal(explain(refusal.error), name) for refusal in refusals[count:]]

@@ -8,12 +8,12 @@ import click
 
 from jmsclient.cli.main import USAGE, print_error
 from jmsclient.destination import display_name
-from jmsclient.refusals import Refusal
+from jmsclient.refusals import StartRefusal
 
 
-def raise_refusals(refusals: Sequence[Refusal]) -> None:
+def raise_refusals(refusals: Sequence[StartRefusal]) -> None:
     """End the command if there is a refusal. A single one ends it with the error of `jmsclient run`."""
-    by_text: dict[str, list[Refusal]] = {}  # many checks read the same settings
+    by_text: dict[str, list[StartRefusal]] = {}  # many checks read the same settings
     for refusal in refusals:
         by_text.setdefault(str(refusal.error), []).append(refusal)
     groups = [group for text, group in by_text.items() if not any(other.startswith(f"{text} (set by ") for other in by_text)]
@@ -25,7 +25,7 @@ def raise_refusals(refusals: Sequence[Refusal]) -> None:
         raise click.exceptions.Exit(USAGE)
 
 
-def _triggers_of(group: Sequence[Refusal]) -> list[str]:
+def _triggers_of(group: Sequence[StartRefusal]) -> list[str]:
     """Return the triggers that have caused one error. It is none of theirs if it has also arisen outside their checks."""
     triggers = [refusal.trigger for refusal in group if refusal.trigger is not None]
     return list(dict.fromkeys(triggers)) if len(triggers) == len(group) else []
