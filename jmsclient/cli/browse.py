@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from jmsclient.cli.connection import READ_IN_PART, explaining_loss, open_connection, url_option
-from jmsclient.cli.message_format import discard_stdout, format_message, format_option, write_line
+from jmsclient.cli.message_format import discard_stdout, format_beginning, format_message, format_option, write_line
 from jmsclient.cli.output import echo, warn
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import display_name, parse_destination
@@ -25,6 +25,8 @@ _EXIT_FAILURE = 1
 def browse(queue: str, *, url: str | None, selector: str | None, count: int | None, form: str) -> int:
     """Print the messages waiting on QUEUE, in order and one per line, without consuming them.
 
+    Of a large binary body, only --format json prints more than the beginning.
+
     Delayed and uncommitted messages, and those held by a consumer, are not shown. If a message cannot be read, the command
     reports it, continues with the next one, and exits with 1. ActiveMQ Classic shows only the first 400 messages
     (maxBrowsePageSize), and silently hides those beyond the queue's memory limit. That also affects depths and dead letter
@@ -40,7 +42,7 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
         try:
             for number, message in enumerate(browse_queue(connection, destination, warn, selector), 1):
                 try:
-                    write_line(format_message(message, form))
+                    write_line(format_beginning(message) if form == "text" else format_message(message, form))
                 except MessageFormatError as error:
                     echo(printable(f"jmsclient: message {message.message_id} is skipped: {error}"), err=True)
                     exit_code = _EXIT_FAILURE

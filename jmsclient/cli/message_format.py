@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Mapping
 from datetime import datetime
@@ -22,6 +23,12 @@ if TYPE_CHECKING:
 
 _NAME_FIELDS = ("destination", "reply_to", "trigger")
 _NAME_PROPERTIES = (ORIGINAL_DESTINATION, TRIGGER)
+SHOWN_BYTES = 1024
+SHOWN_CHARACTERS = 65536
+SHOWN_LINES = 1000
+"""Of binary data and of text, `print_fields` shows only this much."""
+SAVE_ADVICE = "to save the whole message, repeat the command with --format json > FILE"
+_CONTROL_BYTE = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 FORMATS = ("text", "json")
 format_option = click.option(
     "--format",
@@ -38,6 +45,12 @@ def format_message(message: Message, form: str) -> str:
     if form == "json":
         return format_json(saved_record(message))
     return printable(_text_of(unparsed_body(message)))
+
+
+def format_beginning(message: Message) -> str:
+    """Return the body as one line, but only the beginning of large binary data. Raises MessageFormatError."""
+    body = unparsed_body(message)
+    return printable(_beginning(body, " ") if isinstance(body, bytes) and _is_binary(body) else _text_of(body))
 
 
 def print_fields(fields: Mapping[str, Any]) -> None:
@@ -57,7 +70,26 @@ def _readable(value: object, *, is_time: bool, is_name: bool) -> str:
         return "-"
     if is_name and isinstance(value, str):
         return display_name(value)
-    return (is_time and local_time(value)) or _text_of(value)
+    return (is_time and local_time(value)) or _beginning(value, "\n")
+
+
+def _beginning(value: object, separator: str) -> str:
+    """Return a value as text. A large one is cut before its escapes multiply its size, and says how to save it whole."""
+    whole = value if isinstance(value, bytes) else _text_of(value)
+    limit = SHOWN_BYTES if isinstance(whole, bytes) and _is_binary(whole) else SHOWN_CHARACTERS
+    lines = _text_of(whole[:limit]).split("\n", SHOWN_LINES)
+    text = "\n".join(lines[:SHOWN_LINES])
+    if len(whole) <= limit and len(lines) <= SHOWN_LINES:
+        return text
+    size = f"{len(whole):,} {'bytes' if isinstance(whole, bytes) else 'characters'}"
+    return f"{text}{separator}[this is the beginning of {size}; {SAVE_ADVICE}]"
+
+
+def _is_binary(data: bytes) -> bool:
+    """Return whether the beginning has control bytes, or more bytes outside UTF-8 than text in another encoding would."""
+    beginning = data[:SHOWN_CHARACTERS]
+    invalid = beginning.decode("utf-8", "replace").count("\ufffd")
+    return invalid > len(beginning) // 4 or _CONTROL_BYTE.search(beginning) is not None
 
 
 def _print_field(name: str, text: str) -> None:
