@@ -1,79 +1,39 @@
-"""Resolves `--trigger` in a history, and explains empty results, which may be caused by a mistyped name."""
+"""Explains the empty results of a search in a history, which may be caused by a mistyped name."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from functools import cached_property
-from itertools import chain
 
 from jmsclient.cli.output import echo
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.document_history import DocumentHistory
-from jmsclient.history.ids import SOURCES, stored_id_from_listing
-from jmsclient.message.sender_ids import jms_ids
+from jmsclient.history.ids import stored_id, stored_id_from_listing
+from jmsclient.history.names import HistoryNames, default_trigger_name, find_entries
 from jmsclient.urls.redaction import redact
-from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 from jmsclient.worker.trigger_tables import TriggerTables
 
 
-class HistoryScope:
-    """The namespaces and triggers of an open history. They are listed lazily, because listing them requires a scan on Redis."""
-
-    def __init__(self, history: DocumentHistory) -> None:
-        self._history = history
-
-    @cached_property
-    def _namespaces(self) -> dict[str, set[str]]:
-        return self._history.namespaces()
-
-    @property
-    def triggers(self) -> set[str]:
-        """The triggers that have entries in the selected namespace."""
-        return self._namespaces.get(self._history.namespace, set())
+class HistoryScope(HistoryNames):
+    """The names in an open history, with hints for a user who may have mistyped one."""
 
     @property
     def other_namespaces(self) -> dict[str, set[str]]:
         """The triggers of every other namespace that has entries."""
-        return {name: triggers for name, triggers in self._namespaces.items() if name != self._history.namespace}
-
-    def resolve(self, trigger: str, message_id: str | None = None) -> str:
-        """Return the name under which the history stores this trigger.
-
-        If `message_id` has an entry under the given name, that name is returned without listing all triggers.
-        """
-        default = default_trigger_name(trigger)
-        if trigger == default or (message_id and self._has_entry(trigger, message_id)):
-            return trigger
-        if self._namespaces:
-            return match_trigger(trigger, self.triggers)
-        # The store is empty, or it cannot list its triggers.
-        return match_trigger(trigger, [name for name in (trigger, default) if self._has_entry(name, message_id)])
+        return {name: triggers for name, triggers in self.namespaces.items() if name != self._history.namespace}
 
     def resolve_id(self, trigger: str, id_: str) -> str:
-        """Return the JMS id under which the trigger has recorded a sender's own id, or else `id_`. Raises ConfigurationError."""
-        if self._has_entry(trigger, id_):
-            return id_
-        recorded = [jms_id for jms_id in jms_ids(id_) if self._has_entry(trigger, jms_id)]
+        """Return the id under which the trigger has recorded a key, such as a sender's own id. Raises ConfigurationError."""
+        [entries] = find_entries(self._history, trigger, [id_])
+        recorded = {found.id for found in entries} - {stored_id(id_), stored_id_from_listing(id_)}
         check_one_message(id_, recorded)
-        return recorded[0] if recorded else id_
-
-    def _has_entry(self, trigger: str, message_id: str | None) -> bool:
-        """Return whether the trigger has an entry for this id or, without an id, any unfinished message."""
-        history = self._history
-        if message_id:
-            return any(history.lookup_many(trigger, [(stored_id_from_listing(message_id), source) for source in SOURCES]))
-        return any(chain(history.list_parked(trigger), history.list_parked(trigger, decided=True), history.list_pending(trigger)))
-
-    def looks_mistyped(self, trigger: str) -> bool:
-        """Return whether the history has entries, but none for this trigger in the selected namespace."""
-        return bool(self._namespaces) and trigger not in self.triggers
+        return next(iter(recorded), id_)
 
     def hints(self, trigger: str | None = None) -> list[str]:
         """Return hints that explain an empty search result: the user may have chosen the wrong history, namespace or trigger."""
         if type(self._history).namespaces is DocumentHistory.namespaces:
             return ["this history cannot list its triggers: check that the history, namespace and trigger are the worker's"]
-        if not self._namespaces:
+        if not self.namespaces:
             return ["this history has no entries in any namespace: check that --history is the worker's"]
         hints = []
         if trigger and self.triggers and trigger not in self.triggers:

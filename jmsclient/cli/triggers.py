@@ -18,7 +18,7 @@ from jmsclient.cli.output import echo, ignored_yes_option, print_json_lines, pri
 from jmsclient.cli.setting_options import SettingOption, history_option, namespace_option
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
-from jmsclient.worker.trigger_names import match_trigger
+from jmsclient.history.names import match_trigger
 
 COUNTER_COLUMNS = ("new", "duplicate", "in_doubt", "in_progress", "completed", "failed")
 

@@ -11,8 +11,9 @@ from jmsclient.history import step_decisions
 from jmsclient.history.commands import Claim, Command, Complete, Entry, Park, Release, Renew, Reply, State, Status
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.decisions import decide_message
-from jmsclient.history.ids import stored_id, stored_id_from_listing
-from jmsclient.history.report import KeyReport, report_keys
+from jmsclient.history.ids import stored_id
+from jmsclient.history.names import HistoryNames, find_entries, search_trigger
+from jmsclient.history.report import KeyReport, find_steps, key_text, report_keys
 from jmsclient.history.results import Claimed, ParkedMessage
 from jmsclient.history.steps import Step
 from jmsclient.history.tokens import new_token
@@ -37,11 +38,29 @@ class DocumentHistory(HistoryStore):
         """
         return list(report_keys(self, trigger, keys))
 
+    def lookup(self, trigger: str, id: str, *, source: str | None = None) -> Entry | None:  # noqa: A002
+        """Read the stored entry of a key. To learn what happened to a message, call `report` instead.
+
+        Args:
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
+            id: The message's key, as for `report`.
+            source: Search only ids of this origin: "uuid" for that property, "key" for `id_from`, or "JMSMessageID".
+
+        Returns:
+            The entry, or the latest of several. None does not mean that the message was never handled.
+
+        Raises:
+            HistoryUnavailableError: The store failed or did not respond in time.
+        """
+        key = key_text(id)
+        found = search_trigger(self, trigger, key, lambda name: find_entries(self, name, [key], source)[0])
+        return found[0].entry if found else None
+
     def get(self, trigger: str, id: str) -> ParkedMessage | None:  # noqa: A002
         """Find a parked message whose decision is missing or not yet applied.
 
         Args:
-            trigger: The trigger's `name=`, or else its destination in the form "queue:///orders".
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
             id: The message's id, or the hashed form that listings show for a long id.
 
         Returns:
@@ -50,7 +69,7 @@ class DocumentHistory(HistoryStore):
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        return next(iter(self.find_parked(id, trigger)), None)
+        return next(iter(search_trigger(self, trigger, id, lambda name: self.find_parked(id, name))), None)
 
     def decide(
         self,
@@ -64,7 +83,7 @@ class DocumentHistory(HistoryStore):
         """Resolve a parked message. The decision can be changed until a worker starts to apply it.
 
         Args:
-            trigger: The trigger's `name=`, or else its destination in the form "queue:///orders".
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
             id: The message's id, or the hashed form that listings show for a long id.
             status: NEW has a worker run the message. DUPLICATE settles it as done.
             by: The name of the person who decides. It is stored with the time of the decision.
@@ -75,14 +94,14 @@ class DocumentHistory(HistoryStore):
             ConfigurationError: The status is invalid, `by` is empty, or the id is ambiguous.
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        decide_message(self, trigger, id, status, by, source=source)
+        decide_message(self, HistoryNames(self).resolve(trigger, id), id, status, by, source=source)
 
     def steps(self, trigger: str, id: str) -> list[Step]:  # noqa: A002
         """Read the steps that `Delivery.once` has recorded for a message.
 
         Args:
-            trigger: The trigger's `name=`, or else its destination in the form "queue:///orders".
-            id: The message's id, or the form that listings show.
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
+            id: The message's key, as for `report`.
 
         Returns:
             The steps, in the order of their first start.
@@ -90,9 +109,8 @@ class DocumentHistory(HistoryStore):
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        if (parked := self.get(trigger, id)) is not None:
-            return step_decisions.steps_of(self, parked)
-        return step_decisions.read_steps(self, trigger, stored_id_from_listing(id))
+        key = key_text(id)
+        return search_trigger(self, trigger, key, lambda name: find_steps(self, name, key))
 
     def decide_step(
         self,
@@ -107,7 +125,7 @@ class DocumentHistory(HistoryStore):
         """Record whether a parked message's unfinished step happened. Once no step is unfinished, a worker runs the message.
 
         Args:
-            trigger: The trigger's `name=`, or else its destination in the form "queue:///orders".
+            trigger: The trigger's `name=`, or else its destination, such as "orders".
             id: The message's id, or the hashed form that listings show for a long id.
             done: True has the handler skip the step. False has it call the step's function again.
             by: The name of the person who decides.
@@ -301,23 +319,6 @@ class DocumentHistory(HistoryStore):
             delivery_count=delivery_count,
         )
         return self.exchange([command])[0]
-
-    def lookup(self, trigger: str, id: str, *, source: str = "JMSMessageID") -> Entry | None:  # noqa: A002
-        """Read an entry without changing it. An id from the `uuid` property needs `source="uuid"`, and one from `id_from` "key".
-
-        Args:
-            trigger: The trigger's `name=`, or else its destination in the form "queue:///orders".
-            id: The message's id.
-            source: The origin of the id: "uuid" for that property, "key" for `id_from`, or "JMSMessageID". It is part of the
-                entry's key, so another or a misspelt source finds nothing.
-
-        Returns:
-            The entry, or None.
-
-        Raises:
-            HistoryUnavailableError: The store failed or did not respond in time.
-        """
-        return self.lookup_many(trigger, [(stored_id(id), source)])[0]
 
     def _exchange_as_owner(self, command: Command) -> None:
         reply = self.exchange([command])[0]

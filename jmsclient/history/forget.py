@@ -6,11 +6,14 @@ from collections.abc import Callable
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
-from jmsclient.history.commands import FORGOTTEN, Entry, Forget, State
+from jmsclient.history.commands import FORGOTTEN, Entry, Forget, State, is_forgotten
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
+from jmsclient.history.names import HistoryNames
 from jmsclient.history.suggestions import entry_command
 from jmsclient.system.shell import command_line
+
+FORGOTTEN_TTL = 86400.0
 
 
 def forget(
@@ -20,7 +23,7 @@ def forget(
     by: str,
     *,
     source: str | None = None,
-    history_ttl: float = 86400.0,
+    history_ttl: float = FORGOTTEN_TTL,
 ) -> None:
     """Reset a completed entry, so that its message is New when it is sent again.
 
@@ -54,10 +57,16 @@ def forget(
         raise IllegalStateError(f"{id!r} of trigger {display_name(trigger)!r} is not completed: {advice}")
 
 
+def forgotten_ttl(names: HistoryNames, trigger: str) -> float:
+    """Return the seconds to keep a forgotten entry, so that a report shows it for as long as the trigger's other keys."""
+    record = names.records.get(trigger)
+    return max(FORGOTTEN_TTL, record.retention.total_seconds() if record and record.retention else 0.0)
+
+
 def counts_as_new(history: DocumentHistory, trigger: str, key: str) -> bool:
     """Return whether a key in its stored form has no entry, or only one that was forgotten."""
     entries = history.lookup_many(trigger, [(key, source) for source in SOURCES])
-    return all(entry is None or entry.called == FORGOTTEN for entry in entries)
+    return all(entry is None or is_forgotten(entry) for entry in entries)
 
 
 def _advice(entry: Entry, command: Callable[[str], str]) -> str:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import chain
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from jmsclient.destination import parse_destination
-from jmsclient.errors import JmsClientError
+from jmsclient.errors import HistoryUnavailableError, JmsClientError
 from jmsclient.history.commands import Entry
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
@@ -17,11 +17,14 @@ from jmsclient.history.steps import SEPARATE_SOURCES
 from jmsclient.history.trigger_records import TriggerFacts, read_facts
 from jmsclient.message.sender_ids import jms_ids
 
+PAGE_SIZE = 500
+"""The number of keys that are read in one call, so that no call reaches the store's time limit."""
 SET_SOURCE = "activation"
 """The source of a join set's id."""
 MADE_UP_SOURCE = "made-up"
 """The source of the id under which a message without an id is parked."""
 
+_Found = TypeVar("_Found")
 _ESCAPE = re.compile(r"\\(?:[nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 
 
@@ -64,7 +67,10 @@ class HistoryNames:
     @cached_property
     def records(self) -> dict[str, TriggerFacts]:
         """The records of the namespace's triggers."""
-        return {} if self._history.notices is None else dict(read_facts(self._history.notices))
+        try:
+            return {} if self._history.notices is None else dict(read_facts(self._history.notices))
+        except HistoryUnavailableError:  # a store may keep entries but no notices; in an outage, the next read fails too
+            return {}
 
     @cached_property
     def namespaces(self) -> dict[str, set[str]]:
@@ -82,18 +88,17 @@ class HistoryNames:
         The `keys` only help with a trigger that has no record.
         """
         default = default_trigger_name(trigger)
-        record = self.records.get(trigger) if trigger != default else None
-        if trigger == default or (record and record.sources) or (keys and self._has_entry(trigger, keys)):
+        if trigger == default or ((record := self.records.get(trigger)) and record.sources):
+            return trigger
+        if keys and self._has_entry(trigger, keys[:PAGE_SIZE]):
             return trigger
         if record is None and default in self.records:
             return default
         if self.namespaces:
             return match_trigger(trigger, self.triggers or self.records)
-        # The store is empty, or it cannot list its triggers.
-        known = self._history.triggers_with_entries([trigger, default])
-        if len(known) != 1:
-            known = {name for name in (trigger, default) if self._has_entry(name, keys)}
-        return match_trigger(trigger, known)
+        if type(self._history).triggers_with_entries is not HistoryStore.triggers_with_entries:
+            return match_trigger(trigger, self._history.triggers_with_entries([trigger, default]))
+        return match_trigger(trigger, [name for name in (trigger, default) if self._has_entry(name, keys)])  # it cannot list them
 
     def looks_mistyped(self, trigger: str) -> bool:
         """Return whether the history has entries, but does not know this trigger in the selected namespace."""
@@ -103,31 +108,56 @@ class HistoryNames:
         """Return whether the trigger has an entry for one of the keys or, without keys, any unfinished message."""
         history = self._history
         if keys:
-            return any(_read(history, trigger, map(_own_ids, keys)))
+            return any(any(_read(history, trigger, map(_own_ids, page))) for page in pages_of(keys))
         return any(chain(history.list_parked(trigger), history.list_parked(trigger, decided=True), history.list_pending(trigger)))
 
 
-def find_entries(history: HistoryStore, trigger: str, keys: Sequence[str]) -> list[list[FoundEntry]]:
+def pages_of(keys: Sequence[str]) -> Iterator[Sequence[str]]:
+    """Split keys into the lists that `find_entries` takes."""
+    return (keys[start : start + PAGE_SIZE] for start in range(0, len(keys), PAGE_SIZE))
+
+
+def search_trigger(history: HistoryStore, trigger: str, key: str, read: Callable[[str], _Found]) -> _Found:
+    """Return what `read` finds under the trigger's stored name. The name is resolved only if that can change the result."""
+    found, default = read(trigger), default_trigger_name(trigger)
+    if found or default == trigger:
+        return found
+    found_by_default = read(default)
+    return found_by_default if found_by_default and HistoryNames(history).resolve(trigger, key) == default else found
+
+
+def find_entries(history: HistoryStore, trigger: str, keys: Sequence[str], source: str | None = None) -> list[list[FoundEntry]]:
     """Return each key's entries, the latest first, in at most two calls. `trigger` is the stored name."""
-    found = _read(history, trigger, map(_own_ids, keys))
+    found = _read(history, trigger, (_with_source(_own_ids(key), source) for key in keys))
     missing = [position for position, entries in enumerate(found) if not entries]
-    for position, entries in zip(missing, _read(history, trigger, (_other_ids(keys[each]) for each in missing)), strict=True):
+    other_ids = (_with_source(_other_ids(keys[position]), source) for position in missing)
+    for position, entries in zip(missing, _read(history, trigger, other_ids), strict=True):
         found[position] = entries
     return found
+
+
+def _with_source(ids: list[tuple[str, str]], source: str | None) -> list[tuple[str, str]]:
+    return ids if source is None else list(dict.fromkeys((id_, source) for id_, _ in ids))
 
 
 def _own_ids(key: str) -> list[tuple[str, str]]:
     """Return the ids and sources under which a key can be stored. It may be the hashed form that a listing shows."""
     forms = dict.fromkeys((stored_id(key), stored_id_from_listing(key)))
+    if "@" in key:  # the copy in one of several queues
+        forms[_with_hashed_start(key, "@")] = None
     ids = [(form, source) for form in forms for source in (*SOURCES, SET_SOURCE)]
-    first_key, separator, body_hash = key.rpartition("#")
-    if separator:
-        forms[stored_id(f"{stored_id_from_listing(first_key)}#{body_hash}")] = None
-    if separator or key.startswith("sha256:"):
+    if "#" in key:  # a correction
+        forms[_with_hashed_start(key, "#")] = None
+    if "#" in key or key.startswith("sha256:"):
         ids += [(form, source) for form in forms for source in SEPARATE_SOURCES]
     if key.startswith("none:"):
         ids.append((stored_id(key), MADE_UP_SOURCE))
     return ids
+
+
+def _with_hashed_start(key: str, separator: str) -> str:
+    start, _, end = key.rpartition(separator)
+    return stored_id(f"{stored_id_from_listing(start)}{separator}{end}")
 
 
 def _other_ids(key: str) -> list[tuple[str, str]]:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
-from itertools import islice
 from typing import Literal, TypeAlias
+from urllib.parse import unquote
 from uuid import UUID
 
 from jmsclient.destination import display_name
@@ -19,11 +19,12 @@ from jmsclient.history import steps
 from jmsclient.history.commands import BEHIND, DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, VERSION, Entry, State
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import stored_id_from_listing
-from jmsclient.history.names import FoundEntry, HistoryNames, find_entries
-from jmsclient.history.step_decisions import is_trusted
+from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, pages_of
+from jmsclient.history.step_decisions import is_trusted, read_steps
 from jmsclient.history.steps import Step
+from jmsclient.message.wildcards import names_several
 
-PAGE_SIZE = 500
+_LATEST_TIME = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
 DROP_MARK = " (drop)"
 """The end of the author with which the drop of a dead letter forgets its key. Every store and release keeps it."""
 
@@ -34,6 +35,7 @@ KeyState: TypeAlias = Literal[
     "dropped",
     "forgotten",
     "corrected",
+    "moved",
     "running",
     "abandoned",
     "retrying",
@@ -49,12 +51,17 @@ KeyState: TypeAlias = Literal[
 DecisionKind: TypeAlias = Literal["new", "duplicate", "send", "step done", "step not done", "drop", "forget"]
 
 _STATES_BY_OUTCOME: dict[str | None, KeyState] = {
-    "done": "completed",
-    "decided: duplicate": "completed",
-    "resolver: duplicate": "completed",
     DEAD_LETTERED: "dead-lettered",
-    LEGACY_FAILED: "dead-lettered",
+    LEGACY_FAILED: "failed",
+    "given_up": "discarded",
+    "delivery_limit": "discarded",
     "corrected": "corrected",
+    "moved_to_key": "moved",
+}
+_NOTES: dict[KeyState, str] = {
+    "corrected": "A later message with another body has taken over the key. Its own report is under KEY#HASH, as in the log.",
+    "moved": "The message had no key, and was requeued. Its report is under the key that it has got since.",
+    "joined": "The message runs with its join set, whose report is under the activation id.",
 }
 _DECISIONS: dict[str | None, DecisionKind] = {"new": "new", "duplicate": "duplicate", "send": "send"}
 
@@ -82,7 +89,12 @@ class KeyReport:
     key: str
     """The key that was asked for."""
     state: KeyState
-    """Only `completed` means that the work is done. `no record` does not mean that the message was never handled."""
+    """Only `completed` means that the work is done, and `no record` does not mean that the message was never handled.
+
+    The other final states are `dead-lettered`, `discarded`, `failed`, `dropped`, `forgotten`, `corrected`, `moved` and `joined`.
+    An unfinished message is `running`, `abandoned`, `retrying`, `parked`, `behind`, `decided` or `joining`. An entry of a later
+    release may be `unknown`.
+    """
     id: str | None = None
     """The id under which the entry is stored. It differs from a long key, and from a sender's own message id."""
     source: str | None = None
@@ -97,6 +109,8 @@ class KeyReport:
     """The start of the last run. None if there was none, or for a compact Redis entry."""
     updated_at: datetime | None = None
     """The time of the last change, which for a finished message is its end."""
+    lease_until: datetime | None = None
+    """The time until which a worker holds a running or retrying message, unless it renews its lease."""
     worker: str | None = None
     """The process of the last run, if the history has kept it."""
     decision: ReportedDecision | None = None
@@ -119,13 +133,15 @@ def report_keys(history: HistoryStore, trigger: str, keys: Iterable[str | int | 
     """Yield the report of each key, reading a page at a time."""
     if isinstance(keys, str | bytes):
         raise ConfigurationError(f"keys={keys!r}: expected a list of keys, such as [{keys!r}]")
-    remaining = map(key_text, keys)
-    page = list(islice(remaining, PAGE_SIZE))
-    names = HistoryNames(history)
-    reporter = Reporter(history, names, names.resolve(trigger, *page) if page else trigger)
-    while page:
-        yield from reporter.report(page)
-        page = list(islice(remaining, PAGE_SIZE))
+    if texts := list(map(key_text, keys)):
+        names = HistoryNames(history)
+        yield from Reporter(history, names, names.resolve(trigger, *texts)).report(texts)
+
+
+def find_steps(history: HistoryStore, trigger: str, key: str) -> list[Step]:
+    """Return the steps in a key's report. `trigger` is the stored name. Raises IllegalStateError if their format is unknown."""
+    [entries] = find_entries(history, trigger, [key])
+    return read_steps(history, trigger, _ledger_key(history, trigger, entries[0]) if entries else stored_id_from_listing(key))
 
 
 def key_text(key: object) -> str:
@@ -144,11 +160,14 @@ class Reporter:
         self._trigger = trigger
 
     def report(self, keys: Sequence[str]) -> list[KeyReport]:
-        """Report on at most a page of keys."""
+        """Report on the keys, in their order."""
+        return [report for page in pages_of(keys) for report in self._report_page(page)]
+
+    def _report_page(self, keys: Sequence[str]) -> list[KeyReport]:
         found = find_entries(self._history, self._trigger, keys)
         now = time.time()
         ledger_keys = [
-            [self._ledger_key(each) for each in entries] or [stored_id_from_listing(key)]
+            [_ledger_key(self._history, self._trigger, each) for each in entries] or [stored_id_from_listing(key)]
             for key, entries in zip(keys, found, strict=True)
         ]
         ledgers = self._read_ledgers({key for group in ledger_keys for key in group if key is not None})
@@ -178,17 +197,12 @@ class Reporter:
             attempts=entry.attempt,
             started_at=None if entry.compact or not entry.attempt else _instant(now - entry.started),
             updated_at=_instant(now - entry.updated),
+            lease_until=_lease_end(entry, now) if state in ("running", "retrying") else None,
             worker=entry.owner,
             decision=_decision(entry, now),
             retention=self._retention,
+            note=_NOTES.get(state),
         )
-
-    def _ledger_key(self, found: FoundEntry) -> str | None:
-        key = steps.ledger_key(found.id, found.source)
-        if key is None and found.source in steps.SEPARATE_SOURCES and found.entry.state is State.IN_DOUBT:
-            parked = self._history.find_parked(found.id, self._trigger, source=found.source)
-            return steps.parked_ledger_key(parked[0]) if parked else None
-        return key
 
     def _read_ledgers(self, keys: set[str]) -> dict[str | None, Entry | None]:
         if not (keys and self._history.supports_records):
@@ -202,10 +216,7 @@ class Reporter:
 
     @cached_property
     def _no_record(self) -> KeyReport:
-        is_doubted = False
-        if self._history.supports_records:
-            with suppress(HistoryUnavailableError):  # an audit's account may be unable to write
-                is_doubted = not is_trusted(self._history, self._trigger)
+        is_doubted = self._may_have_lost_data()
         loss_age = self._history.seconds_since_loss(self._trigger)
         lost_at = _instant(time.time() - loss_age) if math.isfinite(loss_age) else None
         return KeyReport(
@@ -218,14 +229,42 @@ class Reporter:
             note=self._why_no_record(is_doubted, lost_at),
         )
 
+    def _may_have_lost_data(self) -> bool:
+        try:
+            return self._history.supports_records and not is_trusted(self._history, self._trigger)
+        except HistoryUnavailableError:  # the question is a write that changes nothing, which a read-only history refuses
+            return True
+
     def _why_no_record(self, is_doubted: bool, lost_at: datetime | None) -> str:
-        if self._names.looks_mistyped(self._trigger):
-            return f"Namespace {self._history.namespace!r} does not know trigger {display_name(self._trigger)!r}; check both names."
-        kept = "for its trigger's history_ttl" if self._retention is None else f"for {_duration(self._retention)}"
-        note = f"The message may have been handled: a key is kept only {kept}"
+        kept = "its trigger's history_ttl" if self._retention is None else describe_duration(self._retention)
+        sentences = [f"The message may have been handled, because a key is kept only for {kept}."]
         if lost_at is not None:
-            return f"{note}, and the history may have lost data before {lost_at:%Y-%m-%d %H:%M:%S} UTC."
-        return f"{note}, and the history is new or may have lost data." if is_doubted else f"{note}."
+            sentences.append(f"The history may have lost data before {lost_at:%Y-%m-%d %H:%M:%S} UTC.")
+        elif is_doubted:
+            sentences.append("The history is new or may have lost data.")
+        record = self._names.records.get(self._trigger)
+        if record is None and self._history.notices is not None:
+            name, namespace = display_name(self._trigger), self._history.namespace
+            sentences.append(f"No worker has recorded a trigger {name!r} in namespace {namespace!r}, so check both names.")
+        elif record is not None and not record.id_from and _reads_several_queues(record.sources):
+            sentences.append("A trigger on several queues keeps each id as ID@QUEUE, so ask for that form.")
+        return " ".join(sentences)
+
+
+def _reads_several_queues(sources: str | None) -> bool:
+    """Return whether the `sources` in a trigger's record have a wildcard or a list."""
+    try:
+        return any(names_several(unquote(address)) for address in json.loads(sources or "")[0])
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        return False
+
+
+def _ledger_key(history: HistoryStore, trigger: str, found: FoundEntry) -> str | None:
+    key = steps.ledger_key(found.id, found.source)
+    if key is None and found.source in steps.SEPARATE_SOURCES:
+        parked = history.find_parked(found.id, trigger, source=found.source) if found.entry.state is State.IN_DOUBT else []
+        return steps.parked_ledger_key(parked[0]) if parked else None
+    return key
 
 
 def state_of(entry: Entry) -> KeyState:
@@ -233,8 +272,10 @@ def state_of(entry: Entry) -> KeyState:
     if entry.version != VERSION:
         return "unknown"
     match entry.state:
+        case State.COMPLETED if (entry.decision, entry.reason) == ("duplicate", "failed"):
+            return "discarded"
         case State.COMPLETED:
-            return _STATES_BY_OUTCOME.get(entry.outcome, "discarded")
+            return _STATES_BY_OUTCOME.get(entry.outcome, "completed")
         case State.PROCESSING:
             return "running" if entry.lease_alive else "abandoned"
         case State.RETRYING if entry.reason == FORGOTTEN:
@@ -286,11 +327,16 @@ def step_decision(recorded: Iterable[Step], by: str) -> Literal["step done", "st
     return "step done" if max(answered, key=lambda step: step.at).state == "done" else "step not done"
 
 
+def _lease_end(entry: Entry, now: float) -> datetime | None:
+    return _instant(min(now + entry.lease_left, _LATEST_TIME)) if entry.lease_alive else None
+
+
 def _instant(seconds: float) -> datetime:
     return datetime.fromtimestamp(round(seconds, 3), UTC)
 
 
-def _duration(length: timedelta) -> str:
+def describe_duration(length: timedelta) -> str:
+    """Return a duration in the largest unit that divides it."""
     seconds = length.total_seconds()
     for unit, size in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= size and seconds % size == 0:

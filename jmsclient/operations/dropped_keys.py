@@ -8,10 +8,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from jmsclient.errors import HistoryDataError
 from jmsclient.history.commands import Command, Forget
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.forget import forgotten_ttl
+from jmsclient.history.names import HistoryNames
+from jmsclient.history.report import DROP_MARK
 from jmsclient.message import Message
 from jmsclient.operations.dead_letters import record_of
 from jmsclient.trigger.sending.dead_letters import dead_letter_id
@@ -32,22 +36,24 @@ def forget_keys(history: DocumentHistory, messages: Iterable[Message], by: str) 
     for message in filter(has_key_to_forget, messages):
         if key := dead_letter_id(message):
             by_trigger[str(record_of(message).trigger)].append((key, message))
+    names = HistoryNames(history)
     for trigger, letters in by_trigger.items():
+        drop = Forget(trigger=trigger, id="", token="", by=by + DROP_MARK, history_ttl=forgotten_ttl(names, trigger))
         with suppress(HistoryDataError):  # any sender can write a name that the store cannot have
-            others = _forget_own_entries(history, trigger, letters, by)
-            _forget_own_entries(history, trigger, [(_separate_key(key, message), message) for key, message in others], by)
+            others = _forget_own_entries(history, drop, letters)
+            _forget_own_entries(history, drop, [(_separate_key(key, message), message) for key, message in others])
 
 
 def _forget_own_entries(
-    history: DocumentHistory, trigger: str, letters: Sequence[tuple[Key, Message]], by: str
+    history: DocumentHistory, drop: Forget, letters: Sequence[tuple[Key, Message]]
 ) -> list[tuple[Key, Message]]:
     """Forget the entries that these dead letters have left. Return the letters whose key may belong to another body."""
     commands: list[Command] = []
     others = []
-    entries = history.lookup_many(trigger, [key for key, _ in letters]) if letters else []
+    entries = history.lookup_many(drop.trigger, [key for key, _ in letters]) if letters else []
     for (key, message), entry in zip(letters, entries, strict=True):
         if entry is not None and entry.is_left_by(str(record_of(message).failed_run)):
-            commands.append(Forget(trigger=trigger, id=key[0], source=key[1], token="", by=by))
+            commands.append(replace(drop, id=key[0], source=key[1]))
         elif entry is not None and entry.body_hash is not None:
             others.append((key, message))
     if commands:

@@ -11,11 +11,11 @@ from jmsclient.clock import monotonic
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError
 from jmsclient.exporters.totals import HasTriggers
+from jmsclient.history.names import match_trigger
 from jmsclient.options import check_seconds
 from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.control_socket import SOCKET_TIMEOUT, call
 from jmsclient.worker.status import apply_command
-from jmsclient.worker.trigger_names import match_trigger
 
 VERBS = {"suspend": "suspended", "resume": "enabled", "disable": "disabled", "enable": "enabled"}
 """Maps each command to the state that it normally leads to."""

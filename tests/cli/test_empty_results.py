@@ -7,12 +7,12 @@ import pytest
 from jmsclient import Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.history import open_history
+from jmsclient.history.names import match_trigger
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import TRIGGER
 from jmsclient.message.envelope import encode
 from jmsclient.options import WorkerOptions
 from jmsclient.trigger.sending.dead_letters import ORIGINAL_DESTINATION
-from jmsclient.worker.trigger_names import match_trigger
 
 URL = "embedded:?store=store.db"
 

@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -35,17 +36,19 @@ def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 def test_show_prints_the_entry_of_an_id(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "show", "17", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 0
     fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
-    assert (fields["state"], fields["outcome"], fields["id_source"], fields["attempt"]) == ("completed", "done", "uuid", "1")
+    assert (fields["state"], fields["outcome"], fields["id_source"], fields["attempts"]) == ("completed", "done", "uuid", "1")
     assert (
         main(["history", "show", "18", "--trigger", "orders", "--history", history, "--namespace", "shop", "--format", "json"]) == 0
     )
     (entry,) = json_lines(capsys.readouterr().out)
-    assert (entry["state"], entry["reason"], entry["id_source"]) == ("in_doubt", "abandoned", "JMSMessageID")
+    assert (entry["state"], entry["reason"], entry["id_source"]) == ("parked", "abandoned", "JMSMessageID")
 
 
-def test_show_reports_unknown_id_as_new_and_fails(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_reports_unknown_id_as_no_record_and_fails(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "show", "19\x1b", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 1
-    assert capsys.readouterr().out == "no record of 19\\x1b in trigger orders: it is New\n"
+    fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert (fields["key"], fields["state"]) == ("19\\x1b", "no record")
+    assert "may have been handled" in fields["note"]
 
 
 def test_short_trigger_name_works_on_a_store_that_cannot_list_its_triggers(history, capsys, monkeypatch):
@@ -238,13 +241,18 @@ def test_show_accepts_a_long_id_or_its_stored_form(tmp_path: Path, capsys: pytes
         history.claim("orders", long, source="uuid")
     for form in (long, stored_id(long)):
         assert main(["history", "show", form, "--trigger", "orders", "--history", url]) == 0
-        assert "processing" in capsys.readouterr().out
+        assert "running" in capsys.readouterr().out
 
 
-def test_show_as_json_prints_times_as_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_as_json_prints_absolute_times(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     url = f"sqlite:{tmp_path / 'history.db'}"
     with open_history(url) as history:
         history.claim("orders", "17", source="uuid")
     assert main(["history", "show", "17", "--trigger", "orders", "--history", url, "--format", "json"]) == 0
     shown = json.loads(capsys.readouterr().out)
-    assert {type(shown[name]) for name in ("started", "updated", "lease_left")} == {float}
+    started, updated, lease_end = (datetime.fromisoformat(shown[name]) for name in ("started_at", "updated_at", "lease_until"))
+    assert started == updated
+    assert (updated.timestamp(), (lease_end - updated).total_seconds()) == (
+        pytest.approx(time.time(), abs=30),
+        pytest.approx(30, abs=1),
+    )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jmsclient.history.commands import DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, Entry, State
+from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED, Entry, State, is_forgotten
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
 from jmsclient.message import Message
@@ -45,7 +45,7 @@ def with_first_message(row: Json, histories: Iterable[DocumentHistory], trigger:
 
 
 def _outcome_of(entry: Entry | None) -> str:
-    if entry is None or entry.called == FORGOTTEN:
+    if entry is None or is_forgotten(entry):
         return "unknown"
     if entry.state is State.PROCESSING:
         return "running" if entry.lease_alive else "interrupted"

@@ -420,3 +420,11 @@ def test_cluster_holds_only_the_trigger_whose_keys_are_gone(cluster: list[RedisS
         mark = history._keys.mark("orders")
         history._query(mark, [("DEL", mark)])
         assert [history.holds.update(trigger, known[trigger], 60, resume=False).is_held for trigger in known] == [True, False]
+
+
+@pytest.mark.parametrize("compact", ["no", "yes"])
+def test_report_works_on_a_cluster(cluster: list[RedisServer], compact: str) -> None:
+    with open_history(f"{cluster_url(cluster)}?compact={compact}", namespace=f"report-{compact}") as history:
+        for key in ("1", "{2}"):
+            history.complete("queue:///orders", key, source="key", token="a")
+        assert [report.state for report in history.report("orders", ["1", "3", "{2}"])] == ["completed", "no record", "completed"]
