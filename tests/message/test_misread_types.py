@@ -23,6 +23,7 @@ from pydantic import (
 
 from jmsclient import ConfigurationError, Worker
 from jmsclient.decoders import by_type
+from jmsclient.message.misread_types import hidden_members
 
 
 def data(name="Data", /, **fields):
@@ -162,3 +163,8 @@ def test_base_model_needs_a_decoder():
     with pytest.raises(ConfigurationError, match="name a model"):
         start(taking(BaseModel))
     assert start(taking(BaseModel), decode=by_type({"order": model(cents=int)}))
+
+
+@pytest.mark.parametrize("kind", [data, struct])
+def test_union_whose_names_are_not_defined_yet_is_not_refused(kind):
+    assert hidden_members(kind("Credit", payer="Later") | kind("Debit", payee="Later")) == {}

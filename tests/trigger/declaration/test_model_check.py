@@ -112,7 +112,7 @@ class Unconverted:
 
 class Deferred(BaseModel):
     model_config = ConfigDict(defer_build=True)
-    total: int
+    amount: int
 
 
 def taking(hint):
