@@ -110,7 +110,7 @@ def _trigger_row(trigger: Json, now: float) -> list[str]:
     running = f"{trigger['running']} of {trigger['concurrency']}"
     return [
         display_name(trigger["name"]),
-        (trigger.get("election") if trigger["state"] == "enabled" else None) or trigger.get("state_text", trigger["state"]),
+        (trigger.get("election") if trigger["state"] == "enabled" else None) or trigger.get("state_text") or trigger["state"],
         running,
         longest,
         _format_number(trigger["rate"]),

@@ -52,7 +52,7 @@ def _summary(replicas: Replicas, rows: Sequence[Json]) -> str:
 
 
 def _latest_hand_over(replicas: Replicas) -> Json | None:
-    hand_overs = []
+    hand_overs: list[Json] = []
     for process, status in replicas:
         if hand_over := status["hand_over"]:
             previous, successor = as_text(process_name(hand_over["previous"])), as_text(process.name)
