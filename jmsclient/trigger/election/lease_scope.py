@@ -38,8 +38,13 @@ class LeaseScope(NamedTuple):
         return frozenset(lease_id(self.process, with_loopback_host(server, "localhost"))[:12] for server in self.servers)
 
     def has_source_of(self, other: LeaseScope) -> bool:
-        """Return whether both consume a queue or subscription of the same name, on brokers of the same name."""
-        return (self.broker_name, self.address, self.subscription) == (other.broker_name, other.address, other.subscription)
+        """Return whether both consume a queue or subscription of the same name, on brokers of the same name that both can reach."""
+        has_same_names = (self.broker_name, self.address, self.subscription) == (
+            other.broker_name,
+            other.address,
+            other.subscription,
+        )
+        return has_same_names and self.process == other.process
 
     def is_on_other_broker_than(self, other: LeaseScope) -> bool:
         """Return whether the brokers have given both an id of one kind, and those ids or the virtual hosts differ."""

@@ -106,9 +106,11 @@ class LeaseSearch:
             name = other.scope.trigger
             is_same_trigger = name == own.trigger or (is_any_name and name not in self._calls.trigger_names)
             if is_same_trigger and is_same_selector(other.scope.selector, own.selector):
-                if self._is_local(other) or (_may_be_local(other, count) and not _is_other_holder(stored[own.id], other.stored)):
+                if self._is_local(other) or (
+                    self._may_be_local(other, count) and not _is_other_holder(stored[own.id], other.stored)
+                ):
                     needed.append(other.scope)
-            elif other.is_in_use and (self._is_local(other) or _may_be_local(other, count)):
+            elif other.is_in_use and (self._is_local(other) or self._may_be_local(other, count)):
                 self.neighbours.append(other.scope)
         return needed
 
@@ -119,11 +121,14 @@ class LeaseSearch:
             other.stored is not None and not own.isdisjoint(other.stored.lease.servers)
         )
 
+    def _may_be_local(self, other: OtherLease, count_consumers: Callable[[], int | None]) -> bool:
+        """Return whether the replicas of a lease with an unrelated URL may be using this broker now.
 
-def _may_be_local(other: OtherLease, count_consumers: Callable[[], int | None]) -> bool:
-    """Return whether the replicas of a lease with an unrelated URL may be using this broker now."""
-    is_consuming = other.stored is not None and other.stored.lease.state == "consuming"
-    return other.is_in_use and not (is_consuming and count_consumers() == 0)
+        A missing consumer may mean that the holder was just killed. So it counts only if the broker has neither an id nor a name.
+        """
+        is_consuming = other.stored is not None and other.stored.lease.state == "consuming"
+        is_anonymous = not (self.own.instance or self.own.broker_name)
+        return other.is_in_use and not (is_anonymous and is_consuming and count_consumers() == 0)
 
 
 def _is_other_holder(own: StoredLease | None, other: StoredLease | None) -> bool:
