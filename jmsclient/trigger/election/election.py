@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from jmsclient.buffer.intake import Intake
 from jmsclient.clock import Clock
 from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError
+from jmsclient.history.trigger_records import TriggerRecord
 from jmsclient.transport.contract import Receiver, ReceiverSpec, SourceStatus, Transport, TransportSession
 from jmsclient.transport.failover import FailoverUrls
 from jmsclient.transport.reconnect.session import PERMANENT_ERRORS
@@ -42,6 +43,8 @@ class Candidate:
     urls: FailoverUrls | None
     calls: LeaseCalls
     clock: Clock
+    record: TriggerRecord | None
+    """The trigger's record, if this is the lane that runs decided messages."""
 
 
 class Election:
@@ -213,6 +216,8 @@ class Election:
             self._is_blocked = True
         else:
             self._is_blocked = False
+        if (record := self._candidate.record) is not None:
+            record.note_standby(has_remote_holder=self.is_standby and replica.client.is_holder_remote)
         if (outage := replica.client.outage) is not None and self.gate.present is None:
             self._standstills[self] = outage  # a replica that consumes reports the outage when a message meets it
         else:

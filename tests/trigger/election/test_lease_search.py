@@ -5,14 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from jmsclient.errors import HistoryUnavailableError
+from jmsclient.errors import HistoryUnavailableError, InDoubtError
 from jmsclient.history.notices import HEARTBEATS, Notice
 from jmsclient.transport.servers import broker_servers
 from jmsclient.trigger.election import election
 from jmsclient.trigger.election.lease_client import LeaseClient
+from jmsclient.trigger.election.lease_scope import LeaseScope
 from jmsclient.trigger.election.lease_search import ANNOUNCE_INTERVAL, ANNOUNCEMENTS
 from jmsclient.trigger.election.replica import Replica
 from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT
+from jmsclient.worker import run
 from jmsclient_embedded.local import transport
 from tests.support.elections import Deployment, describe_sources, replica_of
 
@@ -56,7 +58,8 @@ class Rollout(Deployment):
     def start(self, name, *arguments, servers=None, **settings):
         """Start a replica whose URL seems to have these servers."""
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(election, "broker_servers", lambda urls: servers or broker_servers(urls))
+            for module in (election, run):
+                patch.setattr(module, "broker_servers", lambda urls: servers or broker_servers(urls))
             return super().start(name, *arguments, **settings)
 
     def start_as_earlier_release(self, name, **settings):
@@ -142,6 +145,42 @@ def test_replicas_that_start_together_elect_one(rollout, monkeypatch, change):
     assert roles(*triggers) == ["active", "standby"]
     rollout.run_for(7)
     assert roles(*triggers) == ["active", "standby"]
+
+
+@pytest.mark.parametrize("start", ["start", "start_as_earlier_release"])
+@pytest.mark.parametrize("identity", [{"instance": "node:1"}, {"name": "QM1"}], ids=["id", "name"])
+@pytest.mark.slow
+def test_changed_replica_that_starts_just_after_a_kill_needs_the_earlier_lease(rollout, monkeypatch, start, identity):
+    monkeypatch.setattr(transport, "PEER", replace(transport.PEER, **identity))
+    killed, standby = (getattr(rollout, start)(name, **FIRST) for name in "ab")
+    replica_of(killed).release = lambda: None
+    rollout.workers["a"].stop()
+    changed = rollout.start("c", **FIRST | CHANGES["other_address"])
+    rollout.run_for(9)
+    assert roles(standby, changed) == ["active", "standby"]
+    assert replica_of(standby).client.watch.lease.holder == replica_of(changed).client.watch.lease.holder
+
+
+@pytest.mark.slow
+def test_active_replica_runs_the_decided_message_of_a_standby_with_another_url(rollout):
+    def doubt(order):
+        raise InDoubtError("the bank did not answer")
+
+    first, second = rollout.start("a", doubt, **FIRST), rollout.start("b", **FIRST | CHANGES["other_address"])
+    rollout.send([0], uuid="1")
+    rollout.run_until(lambda: rollout.history.in_doubt("book"))
+    first.suspend()
+    rollout.run_until(lambda: (first.role, second.role) == ("standby", "active"))
+    first.resume()
+    rollout.history.decide("book", "1", "new", "ada", source="uuid")
+    decided_at = rollout.clock.monotonic()
+    rollout.run_until(lambda: rollout.runs or rollout.clock.monotonic() > decided_at + 60)  # the standby's run is still alive
+    assert rollout.runs == [("b", 0)]
+
+
+def test_unnamed_embedded_brokers_of_two_processes_share_no_source():
+    first, second = (LeaseScope("book", [], None, "queue:///orders", None, None, process) for process in ("host:1", "host:2"))
+    assert not first.has_source_of(second)
 
 
 @pytest.mark.slow
