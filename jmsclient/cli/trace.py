@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from typing import Any
 
@@ -12,16 +12,19 @@ import click
 from jmsclient.cli.connection import open_connection, url_option
 from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope, unsearched_histories
-from jmsclient.cli.in_doubt import open_store, unescape
+from jmsclient.cli.in_doubt import open_store
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
 from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.destination import Destination, display_name
-from jmsclient.errors import ConfigurationError, JmsClientError
-from jmsclient.history.ids import stored_id_from_listing
+from jmsclient.errors import ConfigurationError
+from jmsclient.history import DocumentHistory
+from jmsclient.history.names import HistoryNames, match_trigger, unescape
 from jmsclient.jms.connection import Connection
 from jmsclient.message.sender_ids import jms_ids
 from jmsclient.operations.browse import can_hold_messages
+from jmsclient.operations.journal_search import workers_in_namespace
 from jmsclient.operations.trace import Trace, TraceStep
+from jmsclient.operations.traced_service import TracedService
 
 _EXIT_FAILURE = 1
 _JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
@@ -60,27 +63,34 @@ def trace(
     record of the message, or if the connection is lost.
 
     The command browses every queue, or through a Java client the triggers' and error queues. To get from a
-    message id to its key, it needs a journal, or the message must still be on the broker.
+    message id to its key, it needs a journal, or the message must still be on the broker. With a history, a key shows only the
+    messages of that service's triggers. For a message on another queue, give its message id.
     """
     if not journals and history is None and url is None:
         raise ConfigurationError("trace needs a data source: give --journal, --history or --url, ideally all three")
     for file in journals:
         if not os.path.isfile(file):
             raise ConfigurationError(f"--journal {file!r}: there is no such file")
-    message_trace = Trace([id, stored_id_from_listing(unescape(id)), *jms_ids(id)], triggers, [namespace])
-    message_trace.read_journals(journals)
-    if url is not None:
-        with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():
-            named = list(map(physical_destination, queues))
-            message_trace.query_broker(connection, named or _known_destinations(connection, message_trace, history, namespace))
-    if history is not None:
-        with message_trace.querying("the history"), open_store(history, namespace) as store:
-            scope = HistoryScope(store)
-            message_trace.triggers.update(dict.fromkeys(sorted(scope.triggers)))
-            if not message_trace.query_history(store):
-                echo(f"the history has no entry for {id} in namespace {namespace}", *scope.hints(), err=True)
-                echo(*unsearched_histories(history), err=True)
-    echo(*message_trace.gaps, err=True)
+    service = TracedService([namespace], has_history=history is not None)
+    message_trace = Trace([id, unescape(id), *jms_ids(id)], service)
+    with ExitStack() as stack:
+        store = names = None
+        if history is not None:
+            with message_trace.querying("the history"):
+                store = stack.enter_context(open_store(history, namespace))
+                names = _read_triggers(store, service)
+        service.add_triggers(match_trigger(name, service.sources) for name in triggers)
+        _read_journals(message_trace, journals, namespace)
+        if url is not None:
+            with message_trace.querying("the broker"), open_connection(url, "trace") as connection, message_trace.noting_loss():
+                named = list(map(physical_destination, queues))
+                message_trace.query_broker(connection, named or _known_destinations(connection, message_trace, history, namespace))
+        if store is not None and names is not None:
+            with message_trace.querying("the history"):
+                if not message_trace.query_history(store, names, sorted(service.sources)):
+                    echo(f"the history has no entry for {id} in namespace {namespace}", *HistoryScope(store).hints(), err=True)
+                    echo(*sorted(message_trace.no_record_notes), *unsearched_histories(history), err=True)
+    echo(*message_trace.gaps, *message_trace.strays, err=True)
     steps = message_trace.steps
     if form == "json":
         print_json_lines(map(_fields, steps))
@@ -91,15 +101,28 @@ def trace(
     return 0 if steps and not message_trace.is_interrupted else _EXIT_FAILURE
 
 
+def _read_triggers(store: DocumentHistory, service: TracedService) -> HistoryNames:
+    names = HistoryNames(store)
+    service.add_triggers(names.triggers)
+    service.add_records(names.records)
+    return names
+
+
+def _read_journals(message_trace: Trace, journals: tuple[str, ...], namespace: str) -> None:
+    """Read the namespace's lines. If neither a namespace nor a history selects a service, read those of every service."""
+    is_selected = message_trace.service.has_history or bool(message_trace.service.names)
+    others = message_trace.read_journals(journals, workers_in_namespace(journals, namespace) if is_selected else None)
+    message_trace.gaps += [
+        f"the journal also has this id for service {name!r}; select it with --namespace" for name in sorted(others)
+    ]
+
+
 def _known_destinations(connection: Connection, message_trace: Trace, history: str | None, namespace: str) -> list[Destination]:
-    """Return the broker's destinations. If it cannot list them, return the error queues and those that triggers are named after."""
+    """Return the broker's destinations. If it cannot list them, return the error queues and the triggers' queues."""
     if connection.capabilities.administration or not connection.capabilities.browse:
         return list(connection.administration.destinations())
-    names = set(message_trace.triggers)
-    if history is not None:
-        with suppress(JmsClientError), open_store(history, namespace) as store:  # the later query of the history reports the error
-            names.update(HistoryScope(store).triggers)
-    queues = [physical_destination(name) for name in sorted(names) if can_hold_messages(name)]
+    addresses = {address for source in message_trace.service.sources.values() for address in source.addresses}
+    queues = [physical_destination(address) for address in sorted(addresses) if can_hold_messages(address)]
     with suppress(ConfigurationError):  # no error queue is known
         queues += ErrorQueues(connection, None, history, namespace).queues
     queues = list(dict.fromkeys(queues))

@@ -61,7 +61,7 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
     assert events_from(steps, "journal") == [
         "sent", "buffered", "claimed", "new", "handler_failed", "released", "dead_lettered", "completed", "acknowledged",
     ]  # fmt: skip
-    assert events_from(steps, "history") == ["last claimed", "is completed"]
+    assert events_from(steps, "history") == ["last claimed", "is dead-lettered"]
     assert events_from(steps, "broker") == ["is visible"]
     assert [step["time"] for step in steps] == sorted(step["time"] for step in steps)
     assert (steps[0]["what"], steps[-1]["what"]) == ("sent", "is visible")
@@ -72,7 +72,7 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
     assert table[0].split() == ["time", "told", "by", "where", "what", "who", "details"]
     assert len(table) == 1 + len(steps)
     # Without a journal, the trigger's name comes from the dead letter's properties.
-    assert events_from(trace(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
+    assert events_from(trace(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is dead-lettered"]
 
 
 def test_trace_by_message_id_finds_duplicates_with_same_uuid(jmsclient: CommandLine) -> None:
@@ -89,7 +89,7 @@ def test_parked_message_and_decision_are_traced_from_the_history(jmsclient: Comm
     content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q)
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
         history.park("billing", "it's", source="uuid", token=new_token(), envelope=encode(content), reason="abandoned")
-    assert events_from(trace(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is in doubt"]
+    assert events_from(trace(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is parked"]
     assert jmsclient("in-doubt", "decide", "it's", "--new", "--by", "ada", *HISTORY).returncode == 0
     steps = trace(jmsclient, "it's", *HISTORY, "--trigger", "billing")
     assert ("decided new", "ada") in [(step["what"], step["who"]) for step in steps]

@@ -110,10 +110,10 @@ def test_receive_that_times_out_during_an_outage_names_it(monkeypatch, capsys):
 
 
 def test_trace_fails_if_its_search_is_interrupted(store, monkeypatch, capsys):
-    def lose_second_search(trace, connection, destination):
+    def lose_second_search(trace, connection, destination, ids):
         if trace.steps:
             raise ConnectionLostError("cut")
-        search(trace, connection, destination)
+        search(trace, connection, destination, ids)
 
     search = Trace._search_listing
     monkeypatch.setattr(Trace, "_search_listing", lose_second_search)

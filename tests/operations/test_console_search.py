@@ -51,7 +51,7 @@ def test_timeline_of_another_services_dead_letter_lacks_our_steps(shop):
 def test_our_message_does_not_show_the_body_of_another_services_dead_letter(shop):
     complete(shop)
     add_dead_letter(shop, "billing", "billing.dead")
-    found = shop.poll("find", lambda found: "dead letter of service billing" in str(found["items"]), q="95")
+    found = shop.poll("find", lambda found: "dead letter of service billing" in str(found["gaps"]), q="95")
     assert [(row["state"], row["content"]) for row in found["items"]] == [("completed", None)]
 
 
@@ -124,8 +124,7 @@ def test_base64_key_may_be_among_the_waiting_messages(shop):
 @pytest.mark.slow
 def test_another_services_dead_letter_on_its_own_queue_is_no_result(shop):
     add_dead_letter(shop, "billing", "billing.dead")
-    shop.poll("message", lambda message: message["steps"], key="any:95")
-    assert shop.get("find", q="95")["items"] == []
+    assert shop.poll("find", lambda found: "dead letter of service billing" in str(found["gaps"]), q="95")["items"] == []
 
 
 @pytest.mark.slow

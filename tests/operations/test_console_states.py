@@ -21,7 +21,7 @@ STEPS = {
     [
         ("buffered, discarded", "discarded"),
         ("new, taken_message_gone, given_back, is retrying", "discarded"),
-        ("new, discarded, is processing", "discarded"),
+        ("new, discarded, is running", "discarded"),
         ("buffered, in_doubt, acknowledged", "discarded"),
         ("new, given_back, messages_discarded", "discarded"),
         ("struck", "discarded"),
@@ -43,6 +43,7 @@ STEPS = {
         ("completed, buffered, discarded", "completed"),
         ("discarded, is visible", "waiting"),
         ("put_back, messages_deleted, is visible", "waiting"),
+        ("new, dead_lettered, put_back", "requeued"),
         ("put_back, new, messages_deleted", "running"),
     ],
 )

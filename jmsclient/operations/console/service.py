@@ -41,6 +41,7 @@ class ConsoleService:
         ownership = Ownership(deployment, destinations)
         letters = DeadLetterIndex(deployment, destinations, contents, ownership)
         self._deployment = deployment
+        self._bodies = bodies
         self._overview = Overview(deployment, processes, destinations, letters, ownership)
         self._actions = ConsoleActions(deployment, processes, letters)
         self.messages = MessageViews(deployment, self._overview, letters, self._actions, contents, ownership)
@@ -56,7 +57,7 @@ class ConsoleService:
         # Restart the sampler thread, which does not survive a fork by the web server.
         if not self._thread.is_alive() and not self.closed:
             self._thread = self._start_sampler()
-        return self._overview.now(text, self._actions.log.copy()) | {"actions": self._actions.in_progress()}
+        return self._overview.now(text, self._actions.log.copy()) | {"actions": self._actions.in_progress(), "bodies": self._bodies}
 
     def holders(self, destination: str) -> Json:
         """Return the consumers that hold unacknowledged messages of a destination. Raises JmsClientError."""

@@ -1,30 +1,59 @@
-"""Divides the trace of a key among the service's triggers, because each has its own outcome for it (OP-9)."""
+"""Finds the result of a key in each of the service's triggers, because each has its own outcome for it (OP-9)."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
+from jmsclient.message import Message
 from jmsclient.operations.console.text import Json
-from jmsclient.operations.trace import TraceStep
+from jmsclient.operations.console.timeline import state_of
+from jmsclient.operations.trace import Trace, TraceStep
 
-Sources = Mapping[str, Collection[str]]
-"""The addresses that each of the service's triggers consumes."""
+_SETTLED: dict[str, str] = {state: state for state in ("completed", "corrected", "moved", "joined")}
+_SETTLED |= dict.fromkeys(("parked", "behind", "decided"), "parked")
+"""The reported states that no other evidence changes, with the console's names for them."""
+_UNSUCCESSFUL = {state: state for state in ("failed", "discarded", "dropped", "forgotten")} | {"dead-lettered": "failed"}
+"""The reported states that last until an operator acts on the dead letter, or a copy waits for the trigger again."""
+_ACTIONS = ("put_back", "dropped")
 
 
-def triggers_with_steps(steps: Sequence[TraceStep], sources: Sources) -> list[str]:
+def triggers_with_steps(steps: Sequence[TraceStep]) -> list[str]:
     """Return the triggers that have received the message, or for which it waits."""
-    return sorted({trigger for step in steps for trigger in _triggers_of(step, sources)})
+    return sorted({trigger for step in steps for trigger in step.triggers})
 
 
-def steps_for(trigger: str, steps: Iterable[TraceStep], sources: Sources) -> list[TraceStep]:
-    """Return the steps of one trigger, with those that belong to none, such as the send."""
-    return [step for step in steps if trigger in (_triggers_of(step, sources) or [trigger])]
+def steps_for(trigger: str, steps: Sequence[TraceStep]) -> list[TraceStep]:
+    """Return the steps that count for a trigger, or for "" those of a received message that count for none."""
+    return [step for step in steps if _counts_for(trigger, step) and step.event != "outbox_blocked"]
 
 
-def _triggers_of(step: TraceStep, sources: Sources) -> list[str]:
-    if step.location and (step.source in ("history", "console") or (step.source == "journal" and step.location in sources)):
-        return [step.location]
-    return [trigger for trigger, addresses in sources.items() if step.location in addresses]
+def message_in(trigger: str, trace: Trace) -> Message | None:
+    """Return the trigger's copy on the broker. A further message with a settled key is not the one that was handled."""
+    is_settled = trigger in trace.reports and trace.reports[trigger].state in _SETTLED
+    copies = [
+        copy for copy in trace.copies if _counts_for(trigger, copy.step) and (copy.message_ids & trace.asked or not is_settled)
+    ]
+    return next((copy.message for copy in copies if copy.message is not None), None)
+
+
+def _counts_for(trigger: str, step: TraceStep) -> bool:
+    return trigger in step.triggers if trigger else not step.triggers
+
+
+def state_in(trigger: str, steps: Sequence[TraceStep], trace: Trace) -> str:
+    """Return the state of the message in a trigger, given that trigger's steps. The history's report takes precedence."""
+    report = trace.reports.get(trigger)
+    if report is None:
+        return state_of(steps)
+    if report.state in _SETTLED:
+        return _SETTLED[report.state]
+    # A copy on another queue does not wait for this trigger.
+    steps = [step for step in steps if step.source != "broker" or trigger in trace.service.consumers_of(step.location)]
+    if report.state not in _UNSUCCESSFUL or report.updated_at is None:
+        return state_of(steps)
+    ended = report.updated_at.timestamp()
+    later = [step for step in steps if step.source == "broker" or (step.event in _ACTIONS and step.time > ended)]
+    return state_of(later, _UNSUCCESSFUL[report.state])
 
 
 def backlog_gaps(overview: Json, answered: Collection[str]) -> Iterator[str]:

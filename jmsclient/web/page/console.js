@@ -161,8 +161,9 @@ $("find").onsubmit = (event) => {
 	event.preventDefault();
 	const q = event.target.q.value.trim();
 	const address = q ? hashFor("find", q) : hashFor("find");
-	if (location.hash === address) refresh();
-	else location.hash = address;
+	if (location.hash === address) return refresh();
+	if (page.path[0] === "find") clearLists(); // the same text must not reuse the list of an earlier search
+	location.hash = address;
 };
 $("skip").onclick = () => $("main").focus();
 addEventListener("render", () => keepingFocus(drawPage));

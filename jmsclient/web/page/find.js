@@ -6,15 +6,17 @@ import { messageView } from "./message.js";
 import { hashFor, page } from "./state.js";
 import { STATES, pluralize } from "./words.js";
 
-const SEARCH_HELP =
-	"Enter the full id. For In Doubt messages and dead letters, you can also enter part of the id, a word of the body or a field: customer=17.";
+const searchHelp = () =>
+	"Enter the full id. For In Doubt messages and dead letters, you can also enter part of the id" +
+	(page.now.bodies ? ", a word of the body or a field: customer=17." : " or a property: customer=17.");
 
-const caveat = (message) => (message.attribution?.owner === "other" ? "another service" : !message.exact && "partial match");
+const OWNER_CAVEATS = { other: "another service", unknown: "service unknown" };
+const caveat = (message) => OWNER_CAVEATS[message.attribution?.owner] ?? (!message.exact && "partial match");
 
 export function findView() {
 	const { path, list } = page;
-	if (!path[1]) return emptyState("find", "Trace a message", SEARCH_HELP);
-	if (list?.items?.length === 0) return emptyState("find", `No record of “${path[1]}”`, [SEARCH_HELP, ...list.gaps].join(" "));
+	if (!path[1]) return emptyState("find", "Trace a message", searchHelp());
+	if (list?.items?.length === 0) return emptyState("find", `No record of “${path[1]}”`, [searchHelp(), ...list.gaps].join(" "));
 	const isOnlyAnswer = list?.total === 1 && list.items[0].exact;
 	return splitView(
 		[

@@ -62,7 +62,9 @@ function onOverview(overview) {
 	render();
 }
 
-const movesByItself = (message) => ["decided", "running", "waiting", "behind", "unsent"].includes(message?.state) || message?.waits_for === "rerun";
+const MOVING_STATES = ["decided", "running", "waiting", "behind", "unsent", "requeued", "retrying", "abandoned"];
+const movesByItself = (message) =>
+	MOVING_STATES.includes(message?.state) || message?.waits_for === "rerun" || message?.recorded_steps?.some((step) => step.state === "unfinished");
 const currentCount = () => page.now?.counts[LISTS[page.path[0]]?.count];
 
 /** Remember the size of a list once it has been loaded completely. The broker may also count messages that it does not list. */
