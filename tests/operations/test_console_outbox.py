@@ -140,7 +140,7 @@ def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monke
     assert "2 waiting\n111 refused" in shown
     assert "invoices\nfrom book, oldest" in shown
     click_link(page, "See why")
-    page.get_by_label("Select invoice-0", exact=True).check()
+    page.get_by_label("Select invoice-0 in book", exact=True).check()
     page.get_by_role("button", name="Drop 1 selected").click()
     page.get_by_role("dialog").get_by_role("button", name="Drop").click()
     wait_for_text(page, "Retry all 110")
@@ -150,7 +150,7 @@ def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monke
     page.get_by_label("Destination", exact=True).fill("billing")
     page.keyboard.press("Enter")
     page.get_by_role("button", name="Use it").click()
-    wait_for_text(page, "No messages remain.")
+    wait_for_text(page, "The listed messages were")
     assert page.get_by_role("button", name="Retry all", exact=True).is_disabled()
     assert waiting_destinations(shop) == ["queue:///billing"] * 110 + ["queue:///invoices"] * 2
 
@@ -184,7 +184,7 @@ def test_focus_stays_in_the_view_after_a_refresh_and_a_bulk_retry(shop, visit):
     page.locator("button:focus", has_text="Refresh").wait_for()
     page.get_by_role("button", name="Retry all 2").press("Enter")
     page.get_by_role("dialog").get_by_role("button", name="Retry").press("Enter")
-    wait_for_text(page, "No messages remain.")
+    wait_for_text(page, "The listed messages were")
     page.locator("article .choice:focus").wait_for()
     page.get_by_role("button", name="Refresh").press("Enter")
     page.locator(".nothing button:focus", has_text="Refresh").wait_for()

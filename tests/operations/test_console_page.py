@@ -126,7 +126,7 @@ def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visi
     confirm(page, "Retry")
     page.get_by_role("heading", name="The broker has no queue repaired").wait_for()
     confirm(page, "Use it")
-    wait_for_text(page, "No messages remain.")
+    wait_for_text(page, "The listed messages were")
     wait_for_updates(page, 2)
     assert page.get_by_role("main").get_by_role("button").all_inner_texts()[:4] == ["Refresh", "Retry all", "Retry to…", "Drop all"]
     assert shop.connection.administration.statistics("repaired").messages_current == 110

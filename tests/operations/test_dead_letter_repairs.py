@@ -75,7 +75,7 @@ def test_page_asks_again_before_it_retries_letters_in_doubt(shop, visit):
     wait_for_text(page, "Left 2 messages In Doubt")
     assert len(letters(shop)) == 3
     page.get_by_role("button", name="Retry anyway").click()
-    wait_for_text(page, "No messages remain.")
+    wait_for_text(page, "The listed messages were")
     assert letters(shop) == ["bug"]
 
 
