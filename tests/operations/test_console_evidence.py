@@ -230,6 +230,15 @@ def test_letter_that_was_retried_to_another_queue_does_not_wait(open_shop, journ
     assert "ada requeued it for archive." in [step["text"] for step in row["steps"]]
 
 
+def test_report_comes_before_a_letter_from_an_old_scan(shop, monkeypatch):
+    dead_letter(shop)
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SEARCH_LIMIT", 0)  # a long list is seldom read again
+    monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.MIN_RESCAN_INTERVAL", 3600.0)
+    options = ["--url", shop.url, "--history", shop.history_url, "--namespace", shop.name]
+    assert main(["dead-letters", "drop", "95", "--yes", *options]) == 0
+    assert results(shop.get("find", q="95"))[0] == ("book", "dropped", True)
+
+
 def test_field_query_opens_no_message_that_only_has_its_text(shop):
     shop.send("a", fails="key", link="https://shop.test/?order=77")
     await_results(shop, "order=77", ("book", "dead_letter", False))

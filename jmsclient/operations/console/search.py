@@ -15,8 +15,6 @@ from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.console.text import Json
 
-_SUCCEEDED = ("completed", "corrected")
-
 
 class Match(Enum):
     """The reason why a stored message matches. `PART` is a part of its key, or a word of its body."""
@@ -86,22 +84,28 @@ class TriggerResult(NamedTuple):
     id: str | None
     row: Json
 
+    @property
+    def is_final(self) -> bool:
+        """Whether the message has succeeded, or the history has recorded its drop."""
+        return self.row["state"] in ("completed", "corrected") or (self.row["state"] == "dropped" and self.id is not None)
+
     def is_shown_by(self, stored: StoredMatch) -> bool:
-        """Return whether the row of a stored message says the same. No stored message hides a success."""
+        """Return whether the row of a stored message says the same. No stored message hides a final result."""
         is_same_message = stored.has_id and self.trigger in stored.triggers
         is_correction = stored.key.kind == "parked" and self.id not in (None, stored.key.id)
-        return is_same_message and not is_correction and self.row["state"] not in _SUCCEEDED
+        return is_same_message and not is_correction and not self.is_final
 
 
 def ranked_rows(stored: Iterable[StoredMatch], results: Sequence[TriggerResult], *, has_history: bool) -> list[Json]:
     """Return the stuck messages with the full id, the other triggers' results, and then the remaining matches.
 
-    A dead letter follows its trigger's success, because the list of dead letters may be older than the history's report.
+    A dead letter follows its trigger's final result, because the list of dead letters may be older than the history's report.
     """
-    succeeded = {result.trigger for result in results if result.row["state"] in _SUCCEEDED}
-    stuck, others = [], []
+    finished = {result.trigger for result in results if result.is_final}
+    stuck: list[StoredMatch] = []
+    others: list[StoredMatch] = []
     for each in sorted(stored, key=lambda each: (not each.has_id, each.owner == "other", each.match is Match.PART)):
-        is_superseded = each.key.kind == "dead" and not succeeded.isdisjoint(each.triggers)
+        is_superseded = each.key.kind == "dead" and not finished.isdisjoint(each.triggers)
         is_stuck = each.has_id and each.owner == "own" and each.key.kind in ("parked", "dead") and not is_superseded
         (stuck if is_stuck else others).append(each)
     unlisted = [result.row for result in results if not any(map(result.is_shown_by, stuck))]
