@@ -22,7 +22,7 @@ _NON_PERSISTENT: Final = 1
 def check_through_management(connection: Any, destination: Destination, *, check_addresses: bool) -> None:
     """Raise NotAQueueError if a send to `topic:///TOPIC::QUEUE` reaches no subscriber. Do nothing without management rights."""
     name = destination.name.partition(SEPARATOR)[2]
-    entries = _list_queues(connection, name)
+    entries = _list_queues(connection, "name", "EQUALS", name)
     if entries is None:
         return
     queues = (
@@ -33,9 +33,14 @@ def check_through_management(connection: Any, destination: Destination, *, check
     check_listed_subscription(destination, next(queues, None), check_addresses=check_addresses)
 
 
-def _list_queues(connection: Any, name: str) -> list[dict[str, str]] | None:
-    """Return the listing's entries for this name, or None if the broker refuses the request or does not answer."""
-    query = json.dumps({"field": "name", "operation": "EQUALS", "value": name})
+def may_have_filter(connection: Any, selector: str) -> bool:
+    """Return False only if the broker lists no queue with this selector. A subscription's queue has no predictable name."""
+    return _list_queues(connection, "filter", "CONTAINS", selector.strip()) != []
+
+
+def _list_queues(connection: Any, field: str, operation: str, value: str) -> list[dict[str, str]] | None:
+    """Return a list of at most one matching entry, or None if the broker refuses the request or does not answer."""
+    query = json.dumps({"field": field, "operation": operation, "value": value})
     with suppress(jpype.JException), closing(connection.createSession(False, _AUTO_ACKNOWLEDGE)) as session:
         answer = _call(session, "listQueues", [query, 1, 1])
         with suppress(ValueError, LookupError, TypeError):  # the answer is an error's text, or missing

@@ -52,12 +52,13 @@ def find_dialect(session: Any) -> misread_selectors.SelectorDialect:
     try:
         name = _temporary_name(session)
     except jpype.JException as exception:
-        return misread_selectors.ARTEMIS_AMQP if _ARTEMIS_CODE.search(_reason(exception)) else misread_selectors.UNRECOGNISED_AMQP
+        has_artemis_code = _ARTEMIS_CODE.search(_reason(exception)) is not None
+        return misread_selectors.ARTEMIS_QPID_JMS if has_artemis_code else misread_selectors.UNRECOGNISED_AMQP
     if name.startswith(_CLASSIC_TEMPORARY_PREFIX):
         return misread_selectors.CLASSIC
     if name.startswith(_BROKER_J_TEMPORARY_PREFIX):
         return misread_selectors.BROKER_J
-    return misread_selectors.ARTEMIS_AMQP if TEMPORARY_NAME.fullmatch(name) else misread_selectors.STANDARD
+    return misread_selectors.ARTEMIS_QPID_JMS if TEMPORARY_NAME.fullmatch(name) else misread_selectors.STANDARD
 
 
 def _temporary_name(session: Any) -> str:

@@ -3,7 +3,7 @@
 A broker recognises a stored subscription by its selector's text, and deletes its messages if that text changes. So a selector is
 corrected only if the broker does not store it, or for a trigger's own subscription whose text can be looked up at each start.
 Any other subscription is refused before a consumer opens, which leaves it as it is. It keeps its text with a warning instead if it
-is adopted, or if it may exist and is misread only for missing properties, because releases up to 0.18.0 have created those.
+is adopted, or if it may exist and releases up to 0.18.0 have accepted its selector.
 """
 
 from __future__ import annotations
@@ -35,11 +35,14 @@ class SelectorDialect(NamedTuple):
     """Whether `TOPIC::QUEUE` names a subscription, which stores its first consumer's selector."""
     needs_own_headers: bool = False
     """Whether a topic's selector needs Artemis's names for the JMS headers. The JMS names find no value there."""
+    tolerates_headers: bool = False
+    """Whether an existing subscription may keep those JMS names without being adopted."""
 
 
 STANDARD: Final = SelectorDialect()
 ARTEMIS_CORE: Final = SelectorDialect(misreadings.ACTIVEMQ, has_qualified_queues=True)
 ARTEMIS_AMQP: Final = ARTEMIS_CORE._replace(needs_own_headers=True)
+ARTEMIS_QPID_JMS: Final = ARTEMIS_AMQP._replace(tolerates_headers=True)
 CLASSIC: Final = SelectorDialect(misreadings.ACTIVEMQ)
 BROKER_J: Final = SelectorDialect(misreadings.BROKER_J)
 OPENMQ: Final = SelectorDialect(misreadings.OPENMQ)
@@ -97,10 +100,11 @@ class MisreadSelectors:
         if stored.is_readable and stored.may_exist and stored.selector != text:
             return text  # `keep_existing` refuses it, with the subscription's own selector
 
-        if text != translated:
-            self._refuse(spec, "Artemis does not match the JMS headers in", remedy)
-        elif reword(text, dialect.misreadings & _ALWAYS_REFUSED) != text:
+        if reword(text, dialect.misreadings & _ALWAYS_REFUSED) != text:
             self._refuse(spec, "Artemis and ActiveMQ Classic misread the negation in", remedy)
+        elif text != translated:
+            is_tolerated = dialect.tolerates_headers and stored.may_exist
+            self._refuse(spec, "Artemis does not match the JMS headers in", remedy, is_tolerated=is_tolerated)
         else:
             self._refuse(spec, "the broker misreads a comparison in", remedy, is_tolerated=stored.may_exist)
         return text

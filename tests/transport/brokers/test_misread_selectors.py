@@ -6,7 +6,13 @@ from jmsclient import InvalidSelectorError, Queue, Topic
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.transport.brokers.artemis_queues import check_selectors
-from jmsclient.transport.brokers.misread_selectors import ARTEMIS_AMQP, CLASSIC, MisreadSelectors, StoredSubscription
+from jmsclient.transport.brokers.misread_selectors import (
+    ARTEMIS_AMQP,
+    ARTEMIS_QPID_JMS,
+    CLASSIC,
+    MisreadSelectors,
+    StoredSubscription,
+)
 from jmsclient.transport.contract import NotAQueueError, ReceiverSpec
 
 GUARDS = " AND a IS NOT NULL AND b IS NOT NULL"
@@ -70,6 +76,18 @@ def test_subscription_is_refused_if_its_text_can_be_neither_corrected_nor_tolera
     spec = ReceiverSpec(destination=Topic("t"), kind="durable", name="s", selector=selector, is_private=is_private)
     with pytest.raises(InvalidSelectorError, match="Write the selector as"):
         MisreadSelectors().text_for(spec, ARTEMIS_AMQP, lambda: subscription)
+
+
+def test_qpid_jms_keeps_a_selector_on_headers_only_if_its_subscription_may_exist(caplog):
+    def text_for(selector, subscription):
+        spec = ReceiverSpec(destination=Topic("t"), kind="durable", name="s", selector=selector, is_private=True)
+        return MisreadSelectors().text_for(spec, ARTEMIS_QPID_JMS, lambda: subscription)
+
+    assert text_for("JMSPriority = 9", UNKNOWN) == "JMSPriority = 9"
+    assert "Write the selector as 'AMQPriority = 9'" in caplog.text
+    for refused in (("JMSPriority = 9", StoredSubscription(may_exist=False)), ("NOT JMSPriority = 9", UNKNOWN)):
+        with pytest.raises(InvalidSelectorError):
+            text_for(*refused)
 
 
 def test_only_characters_beyond_the_basic_plane_are_refused():
