@@ -61,7 +61,9 @@ class ConsoleApplication:
         views: dict[str, Callable[[Query], Json]] = {
             "now": lambda query: service.now(query.get("q", "")),
             "holders": lambda query: service.holders(query.get("destination", "")),
-            "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query), all_keys=query.get("keys") == "all"),
+            "in-doubt": lambda query: service.messages.in_doubt(
+                _row_offset(query), all_keys=query.get("keys") == "all", until=_time_limit(query)
+            ),
             "reasons": lambda query: service.messages.reasons(rescan="more" not in query),
             "dead-letters": lambda query: service.messages.dead_letters(
                 query.get("reason", ""), _row_offset(query), query.get("text")
@@ -134,6 +136,13 @@ async def _call_in_thread(call: Callable[[], Json]) -> str:
         raise HTTPException(status, str(error)) from error
     except TimeoutError:
         raise HTTPException(504, f"No response after {REQUEST_TIMEOUT:.0f} s. The operation is still running.") from None
+
+
+def _time_limit(query: Query) -> float:
+    try:
+        return float(query.get("until", "inf"))
+    except ValueError:
+        raise ConfigurationError("until must be a time in seconds since 1970") from None
 
 
 def _row_offset(query: Query) -> int:

@@ -12,19 +12,21 @@ const MAX_SELECTED = 5000; // the most keys that the server lists
 
 export function inDoubtView() {
 	const { list } = page;
-	if (list?.items?.length === 0 && !list.followers && !page.path[1])
+	if (list?.items?.length === 0 && !list.followers && !list.decided && !page.path[1])
 		return emptyState("good", "No In Doubt messages", "There is nothing to decide.", refreshButton());
 	const keys = [...page.selected];
 	const name = pluralize(keys.length, "message");
+	const selection = () => selectionOf(list, keys);
 	return splitView(
 		[
 			listHeader("In Doubt", selectAllButton(list)),
 			messageRows(hrefOf, subtitleOf, true),
+			list?.decided && decidedSection(list),
 			list?.followers && followersSection(list),
 			selectionBar(
-				list?.items?.some((message) => message.outgoing) && button("Send again", () => decide.send(keys, name)),
-				button("Mark as done", () => decide.duplicate(keys, name)),
-				button("Run again", () => decide.new(keys, name)),
+				list?.items?.some((message) => message.outgoing) && button("Send again", () => decide.send(selection(), name)),
+				button("Mark as done", () => decide.duplicate(selection(), name)),
+				button("Run again", () => decide.new(selection(), name)),
 			),
 		],
 		messageView(hashFor("in-doubt")),
@@ -39,6 +41,25 @@ const subtitleOf = (message) => [
 	h("span", null, sentences(nextText(message), message.lookup_answer && `Its lookup ${message.lookup_answer}.`)),
 	h("span", { class: "brief" }, message.hint),
 ];
+
+/** Return the keys with the `seen` values of their rows. A message without a row must still be as the list's keys had it. */
+function selectionOf(list, keys) {
+	const seen = new Map([...(list.seenOfAll ?? seenByKey(list)), ...list.items.map((row) => [row.key, row.seen])]);
+	return { on: keys, seen: keys.map((key) => seen.get(key)) };
+}
+const seenByKey = ({ keys, seen }) => keys.map((key, index) => [key, seen[index]]);
+
+/** Return the first of the decided messages that no worker has taken yet. Each decision can be changed on its message's page. */
+function decidedSection({ decided: { items, more } }) {
+	const subtitle = (message) => `In ${message.trigger}. Decided by ${message.decided_by}.`;
+	const row = (message) => messageRow(message, hrefOf(message), subtitle(message), false, undefined, false, page.message?.key === message.key);
+	return h(
+		"section",
+		{ key: "decided", "aria-label": "Decided" },
+		h("h2", { class: "next" }, `${more ? "Over " : ""}${number(items.length)} decided, waiting for a worker`),
+		h("ul", { class: "rows" }, items.map(row)),
+	);
+}
 
 /** Return the first of the messages that wait behind another one. They cannot be selected, because they need no decision. */
 function followersSection({ followers: { total, items }, gaps }) {
@@ -61,11 +82,11 @@ function selectAllButton(list) {
 	return count > 1 && button(label, () => selectAll(list).catch((error) => showStatus(error.message, true)), { class: "plain" });
 }
 
-/** A long list comes with only its first keys. Request the others, but no more than the list had when it was shown. */
+/** A long list comes with only its first keys. Request the others, but none that was parked after the list was shown. */
 async function selectAll(list) {
-	const { keys } = list.keys.length < list.total ? await get("in-doubt", { keys: "all" }) : list;
-	if (page.path[0] !== "in-doubt") return;
-	const gone = keys === list.keys ? 0 : list.keys.filter((key) => page.handled.has(key)).length;
-	for (const key of keys.slice(0, list.total - gone)) if (!page.handled.has(key)) page.selected.add(key);
+	const all = list.keys.length < list.total ? await get("in-doubt", { keys: "all", until: list.at }) : list;
+	if (page.list?.at !== list.at) return;
+	page.list.seenOfAll = [...seenByKey(all), ...seenByKey(list)];
+	for (const key of all.keys) if (!page.handled.has(key)) page.selected.add(key);
 	render();
 }

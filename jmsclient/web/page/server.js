@@ -233,8 +233,10 @@ export const textKey = ({ reason, text }) => `${reason} ${text}`;
 function onActionDone(action, response, reason) {
 	const isLastStep = action.step && page.message && page.message.recorded_steps?.filter((step) => step.state === "unfinished").length === 1;
 	const outcome = OUTCOMES[isLastStep ? "new" : action.act];
-	if (outcome) for (const key of response.done) page.handled.set(key, outcome);
-	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count);
+	const kept = new Set(response.kept); // these were sent, but are still listed
+	if (outcome) for (const key of response.done) if (!kept.has(key)) page.handled.set(key, outcome);
+	if (action.act === "retry" && response.count) page.retried.add(reason);
+	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count - kept.size);
 	const group = page.reasons?.items?.find((item) => item.reason === reason);
 	if (group && ((action.reason && action.text === undefined && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
 	if (action.text !== undefined && response.whole) page.handled.set(textKey(action), outcome);
