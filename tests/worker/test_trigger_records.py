@@ -164,6 +164,18 @@ def test_message_that_waits_for_its_batch_counts_as_a_first_delivery(shop):
         wait_until(lambda: read_facts(shop.history.notices)[TRIGGER].oldest_delivery < time.time())
 
 
+def test_first_delivery_is_recorded_before_its_handler_starts(shop):
+    """Otherwise a kill in that handler would make the next process doubt the whole buffer."""
+    shop.connection.send("orders", "first")
+    pass_millisecond()
+    seen = []
+    worker = Worker(shop.url, history=shop.history)
+    worker.trigger("orders")(lambda: seen.append(read_facts(shop.history.notices)[TRIGGER]))
+    with worker:
+        wait_until(lambda: seen)
+    assert seen[0].oldest_delivery < seen[0].first_start
+
+
 def test_later_process_doubts_a_message_without_a_timestamp_until_the_first_delivery():
     board = LocalNoticeBoard()
     first, later = (TriggerRecord(board, TRIGGER, history_ttl=100, lease=1, wall=time.time) for _ in range(2))

@@ -1,9 +1,12 @@
 """A dead letter shows whether its handler has done its work, and neither it nor the history gets the secrets in an error."""
 
+import sqlite3
+
 import pytest
 
 from jmsclient import Delivery, InDoubtError, Middleware, Worker
 from jmsclient.errors import InvalidDestinationError, MessageTooLargeError
+from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.step_decisions import read_steps
 from jmsclient.message.dead_letter import ERROR_TEXT, REASON
 from jmsclient.trigger.state.doubt_notes import note_of
@@ -43,6 +46,25 @@ def test_send_that_the_worker_itself_refuses_leaves_the_dead_letter_in_doubt(jms
     for order in ("paid", "bug"):
         jms.send("orders", order)
     assert [letter.properties[REASON] for letter in jms.dead_letters] == ["in_doubt: send_refused", "handler_failed"]
+
+
+@pytest.mark.rule("TR-70")
+def test_refused_send_is_an_ordinary_failure_if_the_historys_transaction_has_undone_the_work(jms, tmp_path):
+    class Guard(Middleware):
+        def around_send(self, message):
+            raise InvalidDestinationError("not allowed")
+
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "orders.db")) as history:
+        worker = Worker(history=history)
+
+        @worker.trigger("orders", middleware=[Guard()], outbox=True)
+        def book(order: str, delivery: Delivery, transaction: HistoryTransaction):
+            delivery.send("receipts", order)
+
+        jms.run(worker, history=history)
+        jms.send("orders", "paid")
+        assert [letter.properties[REASON] for letter in jms.dead_letters] == ["handler_failed"]
+        worker.stop()
 
 
 @pytest.mark.rule("TR-45")

@@ -44,6 +44,14 @@ def line(shipping):
         yield shipping
 
 
+def test_messages_that_lack_their_key_wait_behind_no_parked_step(shipping):
+    shipping.script["a1"] = ["late"]
+    shipping.send("a1", "b1")
+    with shipping.worker(lookup=False, order_by="costumer", concurrency=4):
+        shipping.until(lambda: shipping.finished == ["b1"] or len(shipping.parked()) == 2)
+    assert shipping.parked() == {"a1": "step"}
+
+
 @pytest.mark.parametrize(
     "settings", [BY_CUSTOMER, {"ordered": True}, {"ordered": True, "transacted": True}, BY_CUSTOMER | {"outbox": True}], ids=str
 )
