@@ -7,13 +7,14 @@ import pytest
 
 from jmsclient.errors import HistoryUnavailableError, InDoubtError
 from jmsclient.history.notices import HEARTBEATS, Notice
+from jmsclient.history.replica_leases import Lease, StoredLease
 from jmsclient.transport.servers import broker_servers
 from jmsclient.trigger.election import election
 from jmsclient.trigger.election.lease_client import LeaseClient
 from jmsclient.trigger.election.lease_scope import LeaseScope
 from jmsclient.trigger.election.lease_search import ANNOUNCE_INTERVAL, ANNOUNCEMENTS
 from jmsclient.trigger.election.replica import Replica
-from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT
+from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT, deciding_lease
 from jmsclient.worker import run
 from jmsclient_embedded.local import transport
 from tests.support.elections import Deployment, describe_sources, replica_of
@@ -214,6 +215,43 @@ def test_replica_announces_its_lease_again_after_the_history_has_lost_it(rollout
     assert rollout.start("b", servers=["balancer:5672"]).role == "standby"
 
 
+@pytest.mark.slow
+def test_replica_announces_its_lease_right_after_an_outage(rollout):
+    rollout.start("a", servers=["broker:5672"])
+    rollout.history.is_down = True
+    rollout.run_for(2)
+    rollout.history.notices._posts.clear()
+    rollout.history.is_down = False
+    rollout.run_for(5)
+    assert rollout.history.notices.read(ANNOUNCEMENTS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("servers", [("first:5672", "second:5672"), ("second:5672", "first:5672")])
+def test_replicas_take_their_leases_in_one_order(rollout, monkeypatch, servers):
+    rollout.start("a", servers=[servers[0]])
+    rollout.workers["a"].stop()
+    write, written = LeaseClient._write, []
+    monkeypatch.setattr(LeaseClient, "_write", lambda self, ids, *rest: written.extend(ids) or write(self, ids, *rest))
+    rollout.start("b", servers=[servers[1]])
+    assert written[0] < written[1]
+
+
+def test_replica_that_has_lost_one_lease_holds_none():
+    leases = {"own": StoredLease(Lease(holder="a"), "1", age=0.0), "earlier": StoredLease(Lease(holder="b"), "2", age=0.5)}
+    assert deciding_lease(leases, "a") == "earlier"
+
+
+@pytest.mark.slow
+def test_changed_replica_waits_for_a_stalled_holder_whose_consumer_is_counted(rollout, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
+    monkeypatch.setattr(Replica, "_browse_head", lambda _: 7)
+    rollout.start("a", servers=["broker:5672"])
+    second = rollout.start("b", servers=["balancer:5672"])
+    rollout.run_for(UNCOUNTED_TIMEOUT + 12)
+    assert second.role == "standby"
+
+
 def test_replica_is_active_although_announcements_are_damaged_or_refused(rollout, monkeypatch):
     def refuse(*_):
         raise HistoryUnavailableError("no such table")
@@ -273,6 +311,16 @@ def test_replicas_on_a_second_broker_elect_their_own(rollout, monkeypatch, caplo
     assert [order for _, order in rollout.runs] == [0, 1, 2]
     assert (first.role, roles(*others)) == ("active", ["active", "standby"])
     assert "seems to use another broker" in caplog.text
+
+
+@pytest.mark.slow
+def test_standby_on_a_second_broker_waits_only_for_its_own_holder(rollout, caplog):
+    rollout.second_broker()
+    rollout.start("a")
+    _, standby = (rollout.start(name, url=f"{rollout.url}-second") for name in "bc")
+    rollout.workers["b"].stop()
+    rollout.run_until(lambda: standby.role == "active")
+    assert "seems to use another broker" not in caplog.text
 
 
 @pytest.mark.parametrize(

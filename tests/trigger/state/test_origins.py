@@ -7,6 +7,7 @@ import pytest
 from jmsclient import Delivery, InDoubtError, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.history import open_history
+from jmsclient.history.trigger_records import RecordedRun
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import decode, encode, replace_origin
 from jmsclient.selector import Selector
@@ -87,6 +88,15 @@ def test_message_stays_for_its_brokers_worker_only_while_that_runs(deployment, c
             deployment.decide()
             wait_until(lambda: f"'1' waits for the worker on {deployment.url('north')}" in caplog.text)
             assert deployment.reruns == []
+        assert wait_until(lambda: deployment.reruns) == ["south"]
+
+
+def test_message_does_not_wait_for_a_killed_worker(deployment, monkeypatch):
+    with deployment.worker("south"), deployment.worker("north") as north:
+        deployment.receive_and_park("north")
+        north.triggers[Q].suspend()
+        monkeypatch.setattr(RecordedRun, "is_alive", False)
+        deployment.decide()
         assert wait_until(lambda: deployment.reruns) == ["south"]
 
 
