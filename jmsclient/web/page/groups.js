@@ -75,7 +75,7 @@ const hasTypicalText = (group) => group.text_count * 2 > group.count;
 const afterLastText = (group) =>
 	page.retried.has(group.reason)
 		? "The listed messages were retried or dropped. A retried one returns here if it fails again, so refresh the list."
-		: "The listed messages were dropped.";
+		: "The listed messages were dropped, or already handled.";
 
 function groupDetails(group, { heading, explanation, facts, all }, state) {
 	const share = `${number(group.text_count)} of ${number(group.count)} have this text. The list shows the other texts.`;

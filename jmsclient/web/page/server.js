@@ -235,8 +235,10 @@ function onActionDone(action, response, reason) {
 	const outcome = OUTCOMES[isLastStep ? "new" : action.act];
 	const kept = new Set(response.kept); // these were sent, but are still listed
 	if (outcome) for (const key of response.done) if (!kept.has(key)) page.handled.set(key, outcome);
+	const gone = (response.gone ?? []).filter((key) => !page.handled.has(key)); // a later bulk action must not count these
+	for (const key of gone) page.handled.set(key, "already handled");
 	if (action.act === "retry" && response.count) page.retried.add(reason);
-	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count - kept.size);
+	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count - kept.size + gone.length);
 	const group = page.reasons?.items?.find((item) => item.reason === reason);
 	if (group && ((action.reason && action.text === undefined && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
 	if (action.text !== undefined && response.whole) page.handled.set(textKey(action), outcome);
