@@ -88,6 +88,8 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     press(page, "Drop 1 selected")
     confirm(page, "Drop")
     wait_for_text(page.get_by_role("status"), "Nothing was done. 1 refused: it was already handled")
+    press(page, "Refresh")  # the list still counts the letter that the other operator has dropped
+    row(page, "dead-2").wait_for(state="detached")
     for reason, action, word in (("KeyError", "Retry", "requeued"), ("ValueError", "Drop", "dropped")):
         click_link(page, reason)
         page.get_by_role("heading", name=reason).wait_for()
