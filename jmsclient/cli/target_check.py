@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from jmsclient.cli.output import warn
+from jmsclient.cli.output import echo, warn
 from jmsclient.destination import Destination, display_name
 from jmsclient.jms.connection import Connection
 from jmsclient.operations.browse import check_target
@@ -33,8 +33,8 @@ def _confirm_unless_unattended() -> None:
     try:
         click.confirm(_QUESTION, abort=True, err=True)
     except OSError:  # the standard input cannot be read
-        click.echo(err=True)
+        echo("", err=True)
     except click.Abort as abort:
         if not isinstance(abort.__context__, EOFError) or sys.stdin.isatty():
             raise
-        click.echo(err=True)
+        echo("", err=True)

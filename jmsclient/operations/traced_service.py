@@ -51,7 +51,8 @@ class TracedService:
         """Add the triggers that a history has recorded, with what they consume."""
         self.add_triggers(records)
         for name, facts in records.items():
-            with suppress(ValueError, TypeError):  # a retired name and a trigger that rereads a stream record no sources
+            # A retired name and a trigger that rereads a stream record no sources.
+            with suppress(ValueError, TypeError, RecursionError):
                 addresses, selector, _ = json.loads(facts.sources or "")
                 self.sources[name] = TriggerSource(self.sources[name].addresses | frozenset(addresses), selector)
 

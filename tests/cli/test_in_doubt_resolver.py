@@ -19,19 +19,20 @@ TEXT = "[red]payment 77\x1b[2J\r is pending"
 NOTE = DoubtNote(reason="resolver", asked_because="abandoned", text=TEXT)
 
 
-def park(folder, source="uuid", note=NOTE):
+def park(folder, source="uuid", note=NOTE, key="17"):
     envelope = encode(PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q, timestamp=1.0))
     if source == "activation":
         envelope = len(envelope).to_bytes(4) + envelope
     with open_history(f"sqlite:{folder}/history.db") as history:
-        history.park(Q, "17", source=source, token="t", envelope=with_note(envelope, source, note), reason="resolver")
+        history.park(Q, key, source=source, token="t", envelope=with_note(envelope, source, note), reason="resolver")
 
 
 @pytest.mark.parametrize("source", ["uuid", "activation", "made-up"])
 @pytest.mark.parametrize("command", [("in-doubt", "show"), ("trace",)])
 def test_json_has_the_text_and_the_cause(jmsclient, command, source):
-    park(jmsclient.folder, source)
-    fields = json_lines(jmsclient(*command, "17", *HISTORY, "--format", "json").stdout)[-1]
+    key = "none:17" if source == "made-up" else "17"
+    park(jmsclient.folder, source, key=key)
+    fields = json_lines(jmsclient(*command, key, *HISTORY, "--format", "json").stdout)[-1]
     assert (fields["reason"], fields["resolver_asked_because"], fields["resolver_text"]) == ("resolver", "abandoned", TEXT)
 
 
