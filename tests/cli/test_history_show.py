@@ -24,8 +24,8 @@ def show(tmp_path, capsys, monkeypatch):
         history.park("queue:///orders", FORMULA, token="a", envelope=b"x", reason="abandoned")
         history.decide("orders", FORMULA, "new", "@ada")
 
-    def show(*arguments, stdin=""):
-        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin.encode())))
+    def show(*arguments, stdin="", encoding="utf-8"):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin.encode(encoding))))
         return main(["history", "show", *arguments, "--trigger", "orders", "--history", url]), capsys.readouterr().out
 
     return show
@@ -45,6 +45,17 @@ def test_keys_come_from_standard_input(show, arguments, keys):
     rows = json_lines(out)
     assert (code, [(row["key"], row["state"]) for row in rows]) == (0, [(key, "completed") for key in keys])
     assert rows[0]["steps"][0]["result"] == "A1"
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-16-le", "\r\n"), ("utf-16-be", "\n"), ("utf-8", "\r")])
+def test_keys_may_be_saved_by_powershell_or_a_spreadsheet(show, encoding, newline):
+    code, out = show("--format", "json", stdin=f"\ufeff1{newline} grüße {newline}", encoding=encoding)
+    assert (code, [row["key"] for row in json_lines(out)]) == (0, ["1", " grüße "])
+
+
+@pytest.mark.parametrize(("encoding", "keys"), [("cp1252", "1\r\n grüße \r\n"), ("utf-16-le", "1\r\n")])
+def test_keys_in_an_unknown_encoding_are_refused_instead_of_having_no_record(show, encoding, keys):
+    assert show(stdin=keys, encoding=encoding) == (2, "")
 
 
 def test_empty_input_is_refused(show):
