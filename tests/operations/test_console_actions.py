@@ -14,8 +14,9 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import Decide, open_history
 from jmsclient.history.step_decisions import parse_result
 from jmsclient.message.dead_letter import ERROR_TYPE
-from jmsclient.operations.console import dead_letter_repairs, decisions
+from jmsclient.operations.console import dead_letter_repairs, decisions, overview
 from jmsclient.operations.console.deployment import WorkerDeployment
+from jmsclient.operations.console.problems import Problem
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from tests.support.brokers.proxy import Proxy
 from tests.support.browser import click_link, wait_for_text
@@ -279,6 +280,22 @@ def test_lost_reply_of_the_history_is_an_unknown_result(server, request, open_sh
             assert "decided: 0, and unknown: 1" in capsys.readouterr().err
             assert sorted(parked.id for parked in direct.decided()) == ["1", "2"]
         shop.stack.close()
+
+
+@pytest.mark.real
+def test_news_of_the_outage_does_not_replace_an_unknown_result(shop, visit, monkeypatch):
+    park(shop, "1")
+    page = open_message(shop, visit, "1")
+    lose_reply = Mock(side_effect=HistoryUnavailableError("no reply"))
+    monkeypatch.setattr(decisions, "refusal_of", lose_reply)
+    press(page, "Run it again")
+    press(page.get_by_role("dialog"), "Run again")
+    wait_for_text(page.get_by_role("status"), "The result is unknown for 1")
+    outage = Problem("outage", "wrong", "The history is not responding", "")
+    monkeypatch.setattr(overview, "find_problems", lambda *_: [outage])
+    click_link(page, "Now")
+    wait_for_text(page.locator(".problems"), outage.title)
+    assert "The result is unknown for 1" in page.get_by_role("status").inner_text()
 
 
 @pytest.mark.slow

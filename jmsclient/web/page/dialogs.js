@@ -11,6 +11,11 @@ export function showStatus(text, isError) {
 	hideTimer = setTimeout(() => ($("said").className = ""), isError ? 12000 : 5000);
 }
 
+/** Show news, unless it would replace an error, such as the unknown result of an action during the same outage. */
+export function announce(text) {
+	if (!$("said").classList.contains("wrong")) showStatus(text);
+}
+
 function showDialog(children) {
 	const dialog = $("ask");
 	dialog.replaceChildren();

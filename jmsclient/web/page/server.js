@@ -1,6 +1,6 @@
 /* Loads data from the server into `page`, and sends actions to the server. */
 
-import { confirmAction, showStatus } from "./dialogs.js";
+import { announce, confirmAction, showStatus } from "./dialogs.js";
 import { $ } from "./elements.js";
 import { get, post, signIn } from "./session.js";
 import { LISTS, clearLists, page, render, wideScreen } from "./state.js";
@@ -50,7 +50,7 @@ function onOverview(overview) {
 	page.problems = new Map([...previous].map(([key, problem]) => [key, markAbsent(problem)]).filter(stays));
 	for (const problem of overview.problems) {
 		const fresh = previous.has(problem.key) ? previous.get(problem.key).fresh : page.now !== null;
-		if (fresh && !previous.has(problem.key) && problem.level === "wrong") showStatus(`New: ${problem.title}.`);
+		if (fresh && !previous.has(problem.key) && problem.level === "wrong") announce(`New: ${problem.title}.`);
 		page.problems.set(problem.key, { ...problem, fresh });
 	}
 	const settled = Object.values(LISTS).some(({ count }) => (overview.counts[count] ?? Infinity) < page.now?.counts[count]);
