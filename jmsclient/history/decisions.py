@@ -41,7 +41,11 @@ def _has_decision(entry: Entry, command: Decide) -> bool:
 
 def describe_decision(decided: Entry | ParkedMessage) -> str:
     """Say who has decided what."""
-    return f"{decided.decided_by} has decided: {_DECISION_TEXTS.get(decided.decision or '', decided.decision)}"
+    return describe_verdict(decided.decided_by, decided.decision)
+
+
+def describe_verdict(by: str | None, decision: str | None) -> str:
+    return f"{by} has decided: {_DECISION_TEXTS.get(decision or '', decision)}"
 
 
 def decide_message(history: HistoryStore, trigger: str, id_: str, status: Status | str, by: str, *, source: str | None) -> None:

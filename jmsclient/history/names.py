@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 
 from jmsclient.destination import parse_destination
 from jmsclient.errors import HistoryUnavailableError, JmsClientError
-from jmsclient.history.commands import Entry
+from jmsclient.history.commands import Entry, State
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
 from jmsclient.history.steps import SEPARATE_SOURCES
@@ -171,4 +171,9 @@ def _read(history: HistoryStore, trigger: str, groups: Iterable[list[tuple[str, 
     wanted = list(dict.fromkeys(chain.from_iterable(listed)))
     entries = zip(wanted, history.lookup_many(trigger, wanted) if wanted else (), strict=True)
     found = {key: FoundEntry(*key, entry) for key, entry in entries if entry is not None}
-    return [sorted((found[key] for key in group if key in found), key=lambda each: each.entry.updated) for group in listed]
+    return [sorted((found[key] for key in group if key in found), key=_rank) for group in listed]
+
+
+def _rank(found: FoundEntry) -> tuple[bool, float]:
+    """Put the latest entry first, but a join set before a member that has the same id, because only the set has the result."""
+    return found.entry.state is State.JOINED, found.entry.updated

@@ -5,26 +5,33 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
+from itertools import islice
 from typing import Literal, TypeAlias
 from urllib.parse import unquote
 from uuid import UUID
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
-from jmsclient.history import steps
+from jmsclient.history import drops, steps
 from jmsclient.history.commands import BEHIND, DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, VERSION, Entry, State
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import stored_id_from_listing
 from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, pages_of
+from jmsclient.history.results import ParkedMessage
 from jmsclient.history.step_decisions import is_trusted, read_steps
 from jmsclient.history.steps import Step
+from jmsclient.message.dead_letter import IN_DOUBT
 from jmsclient.message.wildcards import names_several
 
 _LATEST_TIME = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
+MAX_SEARCHED_PARKED = 5000
+"""The number of a trigger's parked messages among which a report looks for other bodies under its keys."""
 DROP_MARK = " (drop)"
 """The end of the author with which the drop of a dead letter forgets its key. Every store and release keeps it."""
 
@@ -49,20 +56,27 @@ KeyState: TypeAlias = Literal[
     "no record",
 ]
 DecisionKind: TypeAlias = Literal["new", "duplicate", "send", "step done", "step not done", "drop", "forget"]
+STEP_DECISIONS = ("step done", "step not done")
 
+_DROPPED = "dropped"
+"""The outcome that a report gives a dead-lettered entry with a record of its drop. No history stores it."""
 _STATES_BY_OUTCOME: dict[str | None, KeyState] = {
     DEAD_LETTERED: "dead-lettered",
     LEGACY_FAILED: "failed",
     "given_up": "discarded",
     "delivery_limit": "discarded",
     "corrected": "corrected",
+    _DROPPED: "dropped",
     "moved_to_key": "moved",
 }
 _NOTES: dict[KeyState, str] = {
     "corrected": "A later message with another body has taken over the key. Its own report is under KEY#HASH, as in the log.",
     "moved": "The message had no key, and was requeued. Its report is under the key that it has got since.",
     "joined": "The message runs with its join set, whose report is under the activation id.",
+    "abandoned": "The message may be a dead letter by now, because the history does not record that.",
 }
+_RETURNED_NOTE = "No worker holds the message. The broker may deliver it again, or may have dead-lettered it or let it expire."
+_KEPT_KEY_NOTE = "The message was In Doubt, so its work may be done, and a resend does not run."
 _DECISIONS: dict[str | None, DecisionKind] = {"new": "new", "duplicate": "duplicate", "send": "send"}
 
 
@@ -126,7 +140,7 @@ class KeyReport:
     note: str | None = None
     """A sentence on what this report cannot tell. A key without a record always has one."""
     others: tuple[KeyReport, ...] = ()
-    """Older entries that the same key names, as after a change of `id_from`."""
+    """Older entries of the key, as after a change of `id_from`, and parked messages that have the key but another body."""
 
 
 def report_keys(history: HistoryStore, trigger: str, keys: Iterable[str | int | UUID]) -> Iterator[KeyReport]:
@@ -135,7 +149,8 @@ def report_keys(history: HistoryStore, trigger: str, keys: Iterable[str | int | 
         raise ConfigurationError(f"keys={keys!r}: expected a list of keys, such as [{keys!r}]")
     if texts := list(map(key_text, keys)):
         names = HistoryNames(history)
-        yield from Reporter(history, names, names.resolve(trigger, *texts)).report(texts)
+        reporter = Reporter(history, names, names.resolve(trigger, *texts))
+        yield from reporter.with_parked_bodies(reporter.report(texts))
 
 
 def find_steps(history: HistoryStore, trigger: str, key: str) -> list[Step]:
@@ -163,9 +178,23 @@ class Reporter:
         """Report on the keys, in their order."""
         return [report for page in pages_of(keys) for report in self._report_page(page)]
 
+    def with_parked_bodies(self, reports: list[KeyReport]) -> list[KeyReport]:
+        """Add to each report the parked messages that have reused its key, such as a correction."""
+        reused: defaultdict[str, list[str]] = defaultdict(list)
+        with suppress(HistoryUnavailableError):  # some Redis services cannot list parked messages
+            for parked in islice(self._history.list_parked(self._trigger, page_size=1000), MAX_SEARCHED_PARKED):
+                if parked.source == "id_reused" and (key := steps.ledger_key(parked.id, parked.source)):
+                    reused[key].append(parked.id)
+        if not reused:
+            return reports
+        groups = [reused.get(report.id or stored_id_from_listing(report.key), []) for report in reports]
+        found = {other.key: other for other in self.report([id_ for group in groups for id_ in group])}
+        return [_with_bodies(report, [found[id_] for id_ in group]) for report, group in zip(reports, groups, strict=True)]
+
     def _report_page(self, keys: Sequence[str]) -> list[KeyReport]:
         found = find_entries(self._history, self._trigger, keys)
         now = time.time()
+        found = self._with_recorded_drops(found)
         ledger_keys = [
             [_ledger_key(self._history, self._trigger, each) for each in entries] or [stored_id_from_listing(key)]
             for key, entries in zip(keys, found, strict=True)
@@ -183,6 +212,15 @@ class Reporter:
             reports.append(replace(latest, others=tuple(others)) if others else latest)
         return reports
 
+    def _with_recorded_drops(self, found: list[list[FoundEntry]]) -> list[list[FoundEntry]]:
+        """Show the drop of a dead letter that keeps its key as that entry's decision."""
+        kept = [each for entries in found for each in entries if _is_letter_in_doubt(each.entry)]
+        if not (kept and self._history.supports_records):
+            return found
+        records = self._history.lookup_many(self._trigger, [drops.record_key(each.id, each.entry) for each in kept])
+        dropped = {(each.id, each.source): _as_dropped(each, record) for each, record in zip(kept, records, strict=True) if record}
+        return [[dropped.get((each.id, each.source), each) for each in entries] for entries in found]
+
     def _of_entry(self, key: str, found: FoundEntry, now: float) -> KeyReport:
         entry = found.entry
         state = state_of(entry)
@@ -193,7 +231,7 @@ class Reporter:
             id=found.id,
             source=found.source,
             outcome=entry.outcome,
-            reason=None if state in ("dropped", "forgotten") else entry.reason,
+            reason=None if state in ("dropped", "forgotten") and entry.reason == FORGOTTEN else entry.reason,
             attempts=entry.attempt,
             started_at=None if entry.compact or not entry.attempt else _instant(now - entry.started),
             updated_at=_instant(now - entry.updated),
@@ -201,7 +239,7 @@ class Reporter:
             worker=entry.owner,
             decision=_decision(entry, now),
             retention=self._retention,
-            note=_NOTES.get(state),
+            note=_note(state, entry),
         )
 
     def _read_ledgers(self, keys: set[str]) -> dict[str | None, Entry | None]:
@@ -249,6 +287,28 @@ class Reporter:
         elif record is not None and not record.id_from and _reads_several_queues(record.sources):
             sentences.append("A trigger on several queues keeps each id as ID@QUEUE, so ask for that form.")
         return " ".join(sentences)
+
+
+def _with_bodies(report: KeyReport, bodies: list[KeyReport]) -> KeyReport:
+    if not bodies:
+        return report
+    note = "Another message with this key, but a different body, is parked as KEY#HASH."
+    return replace(report, others=(*report.others, *bodies), note=f"{report.note or ''} {note}".lstrip())
+
+
+def _is_letter_in_doubt(entry: Entry) -> bool:
+    return entry.outcome == DEAD_LETTERED and (entry.reason or "").startswith(IN_DOUBT)
+
+
+def _as_dropped(found: FoundEntry, record: Entry) -> FoundEntry:
+    by = (record.value or b"").decode(errors="replace") + DROP_MARK
+    return found._replace(entry=replace(found.entry, outcome=_DROPPED, decision="new", decided_by=by, decided=record.updated))
+
+
+def _note(state: KeyState, entry: Entry) -> str | None:
+    if state == "retrying" and not entry.lease_alive:
+        return _RETURNED_NOTE
+    return _KEPT_KEY_NOTE if entry.outcome == _DROPPED else _NOTES.get(state)
 
 
 def _reads_several_queues(sources: str | None) -> bool:
@@ -325,6 +385,24 @@ def step_decision(recorded: Iterable[Step], by: str) -> Literal["step done", "st
     if not answered:
         return None
     return "step done" if max(answered, key=lambda step: step.at).state == "done" else "step not done"
+
+
+def with_step_decisions(history: HistoryStore, messages: Sequence[ParkedMessage]) -> list[ParkedMessage]:
+    """Return parked messages for display, in which an answer about a step is not called the decision New."""
+    names, by_trigger = HistoryNames(history), defaultdict(list)
+    for parked in messages:
+        if parked.decision == "new" and parked.reason != BEHIND:
+            by_trigger[parked.trigger].append(parked.id)
+    answers = {
+        (trigger, each.id, each.source): each.decision.kind
+        for trigger, ids in by_trigger.items()
+        for report in Reporter(history, names, trigger).report(ids)
+        for each in (report, *report.others)
+        if each.decision is not None and each.decision.kind in STEP_DECISIONS
+    }
+    return [
+        replace(each, decision=kind) if (kind := answers.get((each.trigger, each.id, each.source))) else each for each in messages
+    ]
 
 
 def _lease_end(entry: Entry, now: float) -> datetime | None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from jmsclient.errors import HistoryDataError
+from jmsclient.history import drops
 from jmsclient.history.commands import Command, Forget
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.forget import forgotten_ttl
@@ -24,16 +25,24 @@ from jmsclient.trigger.state.work_item import readable_body_hash, separate_id
 Key = tuple[str, str]
 
 
-def has_key_to_forget(message: Message) -> bool:
-    """Return whether a history has recorded the dead letter's failure. An In Doubt message keeps its key, as it may have run."""
+def names_its_entry(message: Message) -> bool:
+    """Return whether a history has recorded the dead letter's failure."""
     record = record_of(message)
-    return bool(record.trigger and record.failed_run) and not record.is_in_doubt and dead_letter_id(message) is not None
+    return bool(record.trigger and record.failed_run) and dead_letter_id(message) is not None
+
+
+def has_key_to_forget(message: Message) -> bool:
+    """Return whether the dead letter's drop lets a resend run. An In Doubt message keeps its key, as it may have run."""
+    return names_its_entry(message) and not record_of(message).is_in_doubt
 
 
 def forget_keys(history: DocumentHistory, messages: Iterable[Message], by: str) -> None:
-    """Forget each key whose entry still shows the dead letter's own failed run. Raises HistoryUnavailableError."""
+    """Forget each key whose entry still shows the dead letter's own failed run, or record the drop if it keeps its key.
+
+    Raises HistoryUnavailableError.
+    """
     by_trigger: dict[str, list[tuple[Key, Message]]] = defaultdict(list)
-    for message in filter(has_key_to_forget, messages):
+    for message in filter(names_its_entry, messages):
         if key := dead_letter_id(message):
             by_trigger[str(record_of(message).trigger)].append((key, message))
     names = HistoryNames(history)
@@ -53,7 +62,10 @@ def _forget_own_entries(
     entries = history.lookup_many(drop.trigger, [key for key, _ in letters]) if letters else []
     for (key, message), entry in zip(letters, entries, strict=True):
         if entry is not None and entry.is_left_by(str(record_of(message).failed_run)):
-            commands.append(replace(drop, id=key[0], source=key[1]))
+            if has_key_to_forget(message):
+                commands.append(replace(drop, id=key[0], source=key[1]))
+            elif history.supports_records:
+                commands.append(drops.recording(drop.trigger, key[0], entry, drop.by.removesuffix(DROP_MARK), drop.history_ttl))
         elif entry is not None and entry.body_hash is not None:
             others.append((key, message))
     if commands:

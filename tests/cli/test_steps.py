@@ -69,6 +69,16 @@ def test_show_does_not_advise_done_for_a_step_that_was_not_called(jmsclient, his
     assert ("--done" in text, " as done" in text) == (False, False)
 
 
+@pytest.mark.parametrize(("answer", "shown"), [("--done", "step done"), ("--not-done", "step not done"), ("--new", "new")])
+def test_answer_about_a_step_is_not_shown_as_the_decision_new(jmsclient, history, answer, shown):
+    record(history, pay=TIMED_OUT._replace(needs_result=False))
+    jmsclient("in-doubt", "decide", "17", answer, "--by", "ada", *HISTORY)
+    for words in (("list", "--decided"), ("show", "17")):
+        assert json.loads(jmsclient("in-doubt", *words, *HISTORY, "--format", "json").stdout)["decision"] == shown
+    replaced = jmsclient("in-doubt", "decide", "17", "--duplicate", *HISTORY).stderr
+    assert ("ada has decided: run it again" in replaced) == (shown == "new")
+
+
 def test_message_runs_once_every_unfinished_step_is_decided(jmsclient, history):
     record(history, pay=TIMED_OUT, book=TIMED_OUT)
     first = jmsclient("in-doubt", "decide", "17", "--done", "--step", "pay", "--result", '{"id": 1}', "--by", "on call", *HISTORY)

@@ -148,6 +148,35 @@ def test_short_names_of_a_join_and_a_wildcard(tmp_path):
         assert (copy.state, "ID@QUEUE" in plain.note) == ("completed", True)
 
 
+def test_key_leads_to_its_parked_messages_with_other_bodies(history):
+    complete(history, "80", source="uuid")
+    complete(history, "8", source="uuid")
+    for key in ("80", "expired"):
+        park(history, separate_id(key, HASH), "id_reused", source="id_reused")
+    reused, expired, other = history.report("orders", [80, "expired", 8])
+    assert [(each.key, each.state) for each in (reused, *reused.others)] == [
+        ("80", "completed"),
+        (separate_id("80", HASH), "parked"),
+    ]
+    assert ("KEY#HASH" in reused.note, expired.others[0].state, other.others, other.note) == (True, "parked", (), None)
+
+
+def test_join_set_comes_before_a_member_with_the_same_id():
+    with MemoryHistory() as history:
+        complete(history, "7", source="activation", outcome="dead_lettered")
+        complete(history, "7", source="uuid", outcome="joined")
+        assert states(history, "orders", [7]) == ["dead-lettered"]
+
+
+def test_message_that_no_worker_holds_may_be_a_dead_letter():
+    with MemoryHistory() as history:
+        for key, lease in (("waits", 30.0), ("returned", 0.0)):
+            history.claim(ORDERS, key, token="a")
+            history.release(ORDERS, key, token="a", to=State.RETRYING, lease=lease)
+        waits, returned = history.report("orders", ["waits", "returned"])
+        assert (waits.note, "may have dead-lettered it" in returned.note) == (None, True)
+
+
 def test_key_with_several_sources_reports_the_latest_entry_first():
     with MemoryHistory() as history:
         complete(history, "1", source="uuid", outcome="dead_lettered")

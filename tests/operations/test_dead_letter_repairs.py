@@ -6,6 +6,7 @@ from jmsclient import Message, Queue
 from jmsclient.cli.main import main
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.operations import dropped_keys
+from jmsclient.operations.console.keys import MessageKey
 from jmsclient.operations.dead_letters import peek_messages, record_of
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import Shop
@@ -91,10 +92,28 @@ def test_page_asks_again_before_it_retries_letters_in_doubt(shop, visit):
 def test_resend_runs_after_a_drop_unless_the_letter_was_in_doubt(shop, drop):
     drop(shop)
     assert letters(shop) == []
+    in_doubt, failed = shop.history.report("book", ["late-1", "bug"])
+    assert [(each.state, each.decision.kind) for each in (in_doubt, failed)] == [("dropped", "drop")] * 2
+    assert (in_doubt.decision.by, "a resend does not run" in in_doubt.note, failed.note) == (failed.decision.by, True, None)
     shop.send("late-1", late=True)
     shop.send("bug", fails="value")
     wait_until(lambda: shop.booked)
     assert (shop.booked, shop.worker.triggers["book"].counters["duplicate"]) == (["bug"], 1)
+
+
+def test_dropped_letter_in_doubt_is_found_as_dropped_until_a_saved_copy_runs(shop):
+    letter = next(each for each in peek_messages(shop.connection, Queue("DLQ"), 10) if each.properties["uuid"] == "late-1")
+    assert command(shop, "drop", "late-1", "--yes") == 0
+    assert [report.state for report in shop.history.report("book", ["late-1", "late-2"])] == ["dropped", "dead-lettered"]
+    assert shop.get("find", q="late-1")["items"][0]["state"] == "dropped"
+    shop.bug_fixed = False
+    shop.connection.send("orders", letter)
+    wait_until(lambda: shop.history.report("book", ["late-1"])[0].state == "dead-lettered")
+
+
+def test_late_answer_names_the_drop_that_came_first(shop):
+    shop.act("drop", keys(shop)["bug"])
+    assert shop.act("new", str(MessageKey("parked", "bug", "book", "uuid")))["text"].endswith("ada has decided: drop.")
 
 
 def test_drop_keeps_the_key_of_a_message_that_has_succeeded_since(shop):
