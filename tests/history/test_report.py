@@ -11,7 +11,8 @@ from jmsclient import ConfigurationError, Delivery, HistoryUnavailableError, NoE
 from jmsclient.history import DocumentHistory, Entry, Forget, State, open_history
 from jmsclient.history.ids import stored_id
 from jmsclient.history.memory import MemoryHistory
-from jmsclient.history.steps import Ledger, StoredStep
+from jmsclient.history.report import state_of, step_decision
+from jmsclient.history.steps import Ledger, Step, StoredStep
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord
 from jmsclient.operations.dropped_keys import forget_keys
 from jmsclient.trigger.state.work_item import separate_id
@@ -166,6 +167,35 @@ def test_join_set_comes_before_a_member_with_the_same_id():
         complete(history, "7", source="activation", outcome="dead_lettered")
         complete(history, "7", source="uuid", outcome="joined")
         assert states(history, "orders", [7]) == ["dead-lettered"]
+
+
+def test_failed_message_that_a_person_completes_is_discarded():
+    assert state_of(Entry(state=State.COMPLETED, outcome="done", decision="duplicate", reason="failed")) == "discarded"
+    assert state_of(Entry(state=State.COMPLETED, outcome="done", decision="duplicate", reason="abandoned")) == "completed"
+
+
+def test_join_set_and_message_without_a_run_claim_no_decision_or_start(monkeypatch):
+    entries = {
+        "waits": Entry(state=State.IN_DOUBT, decision="join", decided_by="join", attempt=0),
+        "complete": Entry(state=State.IN_DOUBT, decision="new", decided_by="join"),
+    }
+    with MemoryHistory() as history:
+        monkeypatch.setattr(history, "lookup_many", lambda _, ids: [entries.get(id_) if of == "key" else None for id_, of in ids])
+        waits, complete_set = history.report(ORDERS, entries)
+    assert (waits.state, waits.started_at, complete_set.decision) == ("joining", None, None)
+
+
+def test_only_the_deciders_own_answer_makes_a_decision_one_about_a_step():
+    answered = [Step(name="charge", state="done", result=None, at=1.0, decided_by="ada", note=None)]
+    assert [step_decision(answered, by) for by in ("ada", "bob")] == ["step done", None]
+
+
+def test_short_name_of_a_recorded_trigger_is_resolved_although_only_others_have_entries(tmp_path):
+    with open_history(f"sqlite:{tmp_path}/history.db") as history:
+        start(history, ORDERS)
+        complete(history, "1", trigger="refunds")
+        [report] = history.report("orders", ["1"])
+    assert (report.trigger, report.retention) == (ORDERS, timedelta(days=30))
 
 
 def test_message_that_no_worker_holds_may_be_a_dead_letter():
