@@ -118,7 +118,10 @@ class KeyReport:
     reason: str | None = None
     """Why the message has failed or is parked."""
     attempts: int = 0
-    """The number of runs that have started. A requeued dead letter and a forgotten key count from the beginning."""
+    """The number of runs that have started. A requeued dead letter and a forgotten key count from the beginning.
+
+    If a message was parked for a decision before any run, as a correction is, that counts as its first attempt.
+    """
     started_at: datetime | None = None
     """The start of the last run. None if there was none, or for a compact Redis entry."""
     updated_at: datetime | None = None

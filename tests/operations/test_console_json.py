@@ -19,3 +19,8 @@ def test_json_fields_are_searched_unless_bodies_are_hidden(body, bodies):
 @pytest.mark.parametrize("body", [ORDER[:-1], b"\xff", "[" * 100_000, '["id"]'], ids=["cut", "binary", "deep", "list"])
 def test_other_bodies_have_no_fields(body):
     assert not ContentFormatter(bodies=True).has_field(Message(body), "id", "99")
+
+
+def test_hint_shows_the_body_instead_of_the_id_that_artemis_adds_for_a_java_client():
+    message = Message('{"id": 17}', properties={"NATIVE_MESSAGE_ID": "ID:1"})
+    assert ContentFormatter(bodies=True).hint(message) == '{"id": 17}'

@@ -15,6 +15,7 @@ from typing import Any
 
 from jmsclient.errors import JmsClientError, printable
 from jmsclient.message import Message
+from jmsclient.message.copy_rules import NATIVE_ID
 from jmsclient.message.xml_text import encoding_of_bytes
 from jmsclient.operations.browse import TIME_HEADERS, body_of, headers_of, properties_of, valid_timestamp
 from jmsclient.operations.console.text import MAX_VALUE_LENGTH, Json, as_text
@@ -45,7 +46,7 @@ class ContentFormatter:
         application_properties = {
             name: value
             for name, value in properties_of(message).items()
-            if name != "uuid" and not name.startswith(("JMS", "_", "trace"))
+            if name not in ("uuid", NATIVE_ID) and not name.startswith(("JMS", "_", "trace"))
         }
         source = application_properties or self._body(message)
         if isinstance(source, Mapping):
