@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from jmsclient import AcknowledgeMode, ConfigurationError, UnsupportedFeatureError, Worker, WorkerOptions, connect
+from jmsclient import AcknowledgeMode, ConfigurationError, Worker, WorkerOptions, connect
 from jmsclient.transport.contract import Outcome, Verb
 from tests.support.cli import json_lines
 from tests.support.waiting import TIMEOUT, wait_until
@@ -100,7 +100,7 @@ def test_adoption_over_amqp_keeps_the_backlog(shop):
         connection.create_session().create_durable_consumer(shop.topic, "billing")
     shop.publish("1")
     settings = {"client_id": shop.billing, "adopt": "unshared"}
-    with pytest.raises(UnsupportedFeatureError, match="no_local cannot be verified"):
+    with pytest.raises(ConfigurationError, match="would delete its waiting messages"):
         shop.subscribe("billing", no_local=True, **settings)
     with shop.worker("billing", **settings), shop.expecting(("billing", "1")):
         pass

@@ -51,7 +51,10 @@ def test_refused_data_does_not_block_other_messages(database, key, reply_to, is_
             assert sorted(replies.receive(30).body for _ in expected) == sorted(expected)
             if is_refused:
                 dead_letter = dead_letters.receive(30)
-                assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ({"key": key}, "history_refused")
+                assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == (
+                    {"key": key},
+                    "in_doubt: send_refused",
+                )
         assert (replies.receive(0), dead_letters.receive(0)) == (None, None)
 
 
