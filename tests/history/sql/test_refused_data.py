@@ -51,10 +51,8 @@ def test_refused_data_does_not_block_other_messages(database, key, reply_to, is_
             assert sorted(replies.receive(30).body for _ in expected) == sorted(expected)
             if is_refused:
                 dead_letter = dead_letters.receive(30)
-                assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == (
-                    {"key": key},
-                    "in_doubt: send_refused",
-                )
+                reason = "history_refused" if reply_to == "replies" else "in_doubt: send_refused"  # only the latter has run
+                assert (dead_letter.body, dead_letter.properties["JMS_jmsclient_reason"]) == ({"key": key}, reason)
         assert (replies.receive(0), dead_letters.receive(0)) == (None, None)
 
 
