@@ -28,6 +28,11 @@ def join(history, key, reason=None):
         history.park("t", key, source="uuid", token=key, envelope=b"", reason=reason)
 
 
+def finish(history, key):
+    assert history.exchange([Claim(trigger="t", id=key, source="uuid", token="run", decided=True)])[0].done
+    history.complete("t", key, source="uuid", token="run")
+
+
 def head(history):
     return run(history, lines.read_and_advance("t", LINE)).head
 
@@ -67,3 +72,32 @@ def test_finished_places_are_dropped_in_few_calls(history, monkeypatch):
     assert head(history) == ("last", "uuid")
     assert len(calls) < 30
     assert [parked.id for parked in history.decided("t")] == ["last"]
+
+
+def test_known_front_is_moved_on_in_two_calls(history, monkeypatch):
+    for number in range(5):
+        join(history, f"a{number}", BEHIND)
+    front = run(history, lines.read_and_advance("t", LINE))
+    calls, exchange = [], history.exchange
+    monkeypatch.setattr(history, "exchange", lambda commands: calls.append(commands) or exchange(commands))
+    for number in range(4):
+        finish(history, f"a{number}")
+        calls.clear()
+        front = run(history, lines.advance_from("t", front))
+        assert (front.head, front.was_released, len(calls)) == ((f"a{number + 1}", "uuid"), True, 2)
+
+
+@pytest.mark.parametrize("finished", range(5))
+@pytest.mark.parametrize("is_moved_elsewhere", [False, True])
+def test_outdated_front_releases_only_the_first_unfinished_message(history, finished, is_moved_elsewhere):
+    join(history, "a0", BEHIND)
+    front = run(history, lines.read_and_advance("t", LINE))
+    for number in range(1, 6):
+        join(history, f"a{number}", BEHIND)
+    for number in range(finished):
+        history.decide("t", f"a{number}", "new", by="ann")
+        finish(history, f"a{number}")
+    if is_moved_elsewhere:
+        head(history)
+    run(history, lines.advance_from("t", front))
+    assert [parked.id for parked in history.decided("t")] == [f"a{finished}"]

@@ -226,3 +226,21 @@ def test_failed_scan_is_logged_once_and_repeated(shipping, events, monkeypatch):
             patch.undo()
             shipping.until_finished(1)
     assert ["the disk is gone" in event.text for event in named(events, "rerun_scan_failed")] == [True]
+
+
+def test_messages_without_followers_share_one_listing(shipping, monkeypatch):
+    parcels = [f"a{number}" for number in range(20)]
+    shipping.script = {parcel: ["late"] for parcel in parcels}
+    shipping.send(*parcels)
+    with shipping.worker(in_doubt="park"):
+        shipping.until(lambda: len(shipping.parked()) == len(parcels))
+    for parcel in parcels:
+        shipping.history.decide("ship", parcel, Status.NEW, by="ann")
+    listings, list_decided = [], shipping.history.list_decided
+    monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", TIMEOUT)
+    monkeypatch.setattr(
+        shipping.history, "list_decided", lambda name, limit: listings.append(name) or list_decided(name, limit=limit)
+    )
+    with shipping.worker():
+        shipping.until(lambda: len(shipping.finished) == len(parcels))
+    assert len(listings) < 5
