@@ -30,6 +30,7 @@ import bench_inbox
 import bench_jvm
 import bench_outbox
 import bench_parked
+import bench_reruns
 import bench_selector
 import bench_sends
 import bench_spring
@@ -65,6 +66,7 @@ MODULES = (
     bench_inbox,
     bench_console,
     bench_parked,
+    bench_reruns,
     bench_tools,
     bench_amqp,
     bench_artemis,
