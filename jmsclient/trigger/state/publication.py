@@ -192,10 +192,10 @@ class Publication:
         self.parts = deque(part for part in self.parts if part.messages)
         return True
 
-    def confirm(self, ids: Set[str] | None) -> list[OutgoingMessage]:
+    def confirm(self, ids: Set[str] | None, *, shrinks: bool = True) -> list[OutgoingMessage]:
         """Mark the messages with these ids as confirmed, or all messages of the attempt if `ids` is None.
 
-        Return the messages of the attempt that remain unconfirmed.
+        Return the messages of the attempt that remain unconfirmed. If there are any, `shrinks` makes the next attempt smaller.
         """
         part = self.parts[0]
         unconfirmed = []
@@ -211,7 +211,8 @@ class Publication:
                 self.repeat = None
         if unconfirmed:
             part.messages.extendleft(reversed(unconfirmed))
-            self.window = count + 1
+            if shrinks:
+                self.window = count + 1
         elif part.messages:
             self.window = min(2 * self.window, MAX_WINDOW)
         else:

@@ -122,6 +122,31 @@ def test_groups_that_do_not_fit_a_queue_together_arrive_in_turn(calls):
     assert send_calls(calls, room=2) == " ".join(calls).replace("|", " ")
 
 
+@pytest.mark.parametrize("mode", [SendMode.PIPELINED, SendMode.ATOMIC])
+@pytest.mark.parametrize("shared_error", [MessageTooLargeError("too large"), TransactionRolledBackError("no reason")], ids=str)
+@pytest.mark.parametrize("calls", [["a1 a2", "b1 large", "c1 c2"], ["a1 a2|b1 large|c1 c2"], ["b1 large|a1 a2", "c1 c2"]], ids=str)
+def test_refused_call_sends_nothing_although_it_has_shared_a_batch(calls, shared_error, mode):
+    arrived, threads, done, errors = [], SimpleQueue(), [], [shared_error]
+
+    def send(destination, contents, deadline, terms):
+        bodies = [content.body() for content in contents]
+        if "large" in bodies:
+            raise errors.pop() if errors else MessageTooLargeError("too large")
+        arrived.append(" ".join(bodies))
+
+    resources = SimpleNamespace(run=lambda function, name: threads.put(function), refusals=set(), connections=CONNECTIONS)
+    queue = SendQueue("split", SystemClock(), resources, lambda publication: {}, send, lambda: mode)
+    publications = [
+        Publication([OutgoingMessage(order, OUT, line(word)) for order in call.split("|") for word in order.split()])
+        for call in calls
+    ]
+    queue.submit(publications, done.append)
+    threads.get_nowait()()
+    assert arrived == ["a1 a2", "c1 c2"]
+    (error,) = [error for call in done for error in (call.error, *call.refused.values()) if error]
+    assert isinstance(error, MessageTooLargeError)
+
+
 def test_call_with_a_permanent_refusal_does_not_end_the_batching_of_calls_ahead():
     attempts, threads = [], SimpleQueue()
 
