@@ -1,10 +1,10 @@
 """A worker on a Java client, against Spring's DefaultMessageListenerContainer on the same client.
 
-Each run starts a new worker with 16 handlers on a queue full of persistent JSON orders, usually of 300 bytes. A proxy delays the
-broker's responses, and both sides detect duplicates in Redis. Spring commits a handler's message together with the one that it
-received. Its client's prefetch is off, as on IBM MQ, unless the line says "with prefetch". Classic confirms each send, as IBM MQ
-does. The lines about read ahead use non-persistent orders and empty handlers. Run as a program, this file is
-our worker. Needs Linux.
+Both workers of a row stay alive, and warm up until Java's compiler is nearly idle. They then take turns to drain a queue of
+persistent JSON orders, usually of 300 bytes, with 16 handlers. A proxy delays the broker's responses, and both sides detect
+duplicates in Redis. Spring commits a handler's message together with the one that it received. Its client's prefetch is off, as on
+IBM MQ, unless the line says "with prefetch". Classic confirms each send, as IBM MQ does. The lines about read ahead use
+non-persistent orders and empty handlers. Run as a program, this file is our worker. Needs Linux.
 """
 
 from __future__ import annotations
@@ -18,15 +18,19 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
+from itertools import cycle
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import quote
 
+import redis
 from artemis_setup import BenchArtemis, new_queue
+from bench_against import CommitError, extract_library
 from bench_frameworks import order, program, wait
-from bench_pairs import BenchmarkSkipped, Ratio, Size
-from bench_trigger import flushed, redis_port
+from bench_pairs import QUICK, BenchmarkSkipped, Ratio, Size
+from bench_trigger import redis_port
 
 import jmsclient
 from jmsclient.history import open_history
@@ -34,7 +38,13 @@ from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, ClassicOpenWire,
 from tests.support.brokers.launching import NotAvailable, compiled
 
 JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
-CONCURRENCY, WARM_UP, WINDOW = 16, 5.0, 2.0
+CONCURRENCY = 16
+RELEASE, RELEASE_COMMIT = "0.18.0", "8677fca9"
+ROUND_SECONDS = 3.0
+"""The time for which a round's orders are meant to last."""
+MIN_WARM_UP, MAX_WARM_UP, WARM_COMPILER_SHARE = 10.0, 60.0, 0.1
+"""A worker is warm after the first seconds of work if Java's compiler takes at most that share of its processor time."""
+ORDERS_PER_WORKER = 10_000_000
 _PLAIN_TARGETS = {(5, "wait"): 1.1, (5, "send"): 0.8, (1, "wait"): 0.9, (1, "send"): 0.7}
 TARGETS = {
     "plain": _PLAIN_TARGETS,
@@ -62,6 +72,9 @@ READ_AHEAD_CASES = {"": 1.5, ", 1 in 50 persistent": 1.2, ", consumerWindowSize=
 SETTINGS |= {f"read ahead{case}": {"non_persistent": "read_ahead"} for case in READ_AHEAD_CASES}
 WORK = {f"{milliseconds} ms of work,": milliseconds / 1000 for milliseconds in (8, 14, 20, 30)}
 """The seconds for which a handler works before it sends, by the kind."""
+_workers: dict[tuple[object, ...], BenchWorker] = {}
+"""The two workers that were used last, the latest at the end."""
+_worker_numbers = cycle(range(1, 16))
 _resources = ExitStack()
 atexit.register(_resources.close)
 
@@ -131,20 +144,33 @@ def url_of(contender: str, kind: str, port: int) -> str:
     return f"amqp://{address}" if "AMQP" in kind else f"artemis://{address}?classpath={fetch(ARTEMIS_CLIENT)}{window}"
 
 
-def start_worker(
-    stack: ExitStack, contender: str, kind: str, port: int, queue: str, handler: str, tally: Path, log
-) -> subprocess.Popen:
-    redis = delayed_port(1, redis_port()) if "Redis 1 ms" in kind else redis_port()
+@cache
+def release_path() -> str:
+    """Return the PYTHONPATH for a worker of the earlier release."""
+    folder = Path(_resources.enter_context(tempfile.TemporaryDirectory()))
     try:
-        arguments = [str(value) for value in (url_of(contender, kind, port), redis, queue, handler, CONCURRENCY, tally)]
+        extract_library(RELEASE_COMMIT, folder)
+    except CommitError as error:
+        raise BenchmarkSkipped(str(error)) from error
+    return os.pathsep.join(map(str, (folder, folder / "backends", Path(__file__).parents[2])))
+
+
+def start_worker(
+    stack: ExitStack, contender: str, kind: str, port: int, database: int, rest: list[object], log
+) -> subprocess.Popen:
+    """Start a worker's process. `rest` has its queue, handler, concurrency and tally file."""
+    history_port = delayed_port(1, redis_port()) if "Redis 1 ms" in kind else redis_port()
+    try:
         if contender.startswith("spring"):
             classpath = compiled(JAVA / "pom-spring.xml", JAVA / "SpringWorker.java", "spring-worker")
-            command = ["java", f"-DdupsOk={'DUPS_OK' in contender}", "-cp", classpath, "SpringWorker", *arguments]
+            command = ["java", f"-DdupsOk={'DUPS_OK' in contender}", "-cp", classpath, "SpringWorker"]
+            command += url_of(contender, kind, port), history_port
         else:
-            command = [sys.executable, __file__, kind, *arguments]
+            command = [sys.executable, __file__, kind, url_of(contender, kind, port), f"{history_port}/{database}"]
     except NotAvailable as reason:
         raise BenchmarkSkipped(str(reason)) from reason
-    process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log))
+    environment = os.environ | ({"PYTHONPATH": release_path()} if contender == RELEASE else {})
+    process = stack.enter_context(subprocess.Popen([*map(str, command + rest)], stdout=log, stderr=log, env=environment))
     stack.callback(process.kill)
     return process
 
@@ -161,10 +187,9 @@ def consume(connection: jmsclient.Connection, queue: str) -> None:
             pass
 
 
-def orders(kind: str, size: Size) -> list[jmsclient.Message]:
+def orders(kind: str, numbers: range) -> list[jmsclient.Message]:
     is_large, messages = kind == "30 kB orders,", []
-    count = max(2000, size.messages // (5 if is_large or kind == "Classic" else 2))
-    for number in range(max(20_000, 4 * count) if "read ahead" in kind else count):
+    for number in numbers:
         body = order(number) | ({"note": "x" * 29_750} if is_large else {})
         group = {"JMSXGroupID": f"customer-{number % 200}"} if kind == "200 groups," else {}
         messages.append(jmsclient.Message(json.dumps(body), properties={"uuid": str(number), **group}))
@@ -182,34 +207,110 @@ def fill(session: jmsclient.Session, queue: str, kind: str, messages: list[jmscl
         producer.send_many(messages[start + 1 : start + 50])
 
 
-def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
-    """Measure one new worker after a warm-up, and stop before its queue runs empty."""
-    server = classic() if kind == "Classic" else broker()
-    port, queue, texts = delayed_port(milliseconds, server.port), new_queue(), orders(kind, size)
-    count = len(texts)
-    flushed()
-    with open_history(f"redis://127.0.0.1:{redis_port()}") as history:
-        history.trust()
-    with ExitStack() as stack:
-        connection = stack.enter_context(jmsclient.connect(server.url))
-        for name in (queue, f"{queue}.output") if handler == "send" else (queue,):
-            stack.callback(consume if kind == "Classic" else discard, connection, name)
-        fill(connection.create_session(), queue, kind, texts)
-        tally, log = (Path(stack.enter_context(tempfile.NamedTemporaryFile()).name) for _ in range(2))
-        tally.write_bytes(bytes(count))
-        worker = start_worker(stack, contender, kind, port, queue, handler, tally, stack.enter_context(log.open("wb")))
+def processor_seconds(folder: Path) -> float:
+    """Return the processor time of a process or thread, given its folder in /proc."""
+    user, system = (folder / "stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+class Round(NamedTuple):
+    """The figures of one round. `microseconds` is the worker's processor time per message, without Java's compiler."""
+
+    rate: float
+    microseconds: float
+    compiler_share: float
+
+
+class BenchWorker:
+    """A worker's process, with a queue, a Redis database and a range of order numbers of its own."""
+
+    def __init__(self, contender: str, kind: str, milliseconds: int, handler: str) -> None:
+        server, number = classic() if kind == "Classic" else broker(), next(_worker_numbers)
+        self._contender, self._kind, self._sends, self._queue = contender, kind, handler == "send", new_queue()
+        self._next_order, self._rate = number * ORDERS_PER_WORKER, 700.0
+        self._empty = consume if kind == "Classic" else discard
+        with ExitStack() as stack:
+            store = stack.enter_context(redis.Redis(port=redis_port(), db=0 if contender.startswith("spring") else number))
+            store.flushdb()
+            stack.callback(store.flushdb)
+            with open_history(f"redis://127.0.0.1:{redis_port()}/{number}") as history:
+                history.trust()
+            self._connection = stack.enter_context(jmsclient.connect(server.url))
+            self._session = self._connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
+            self._session.create_producer(self._queue).close()
+            tally, self._log = (stack.enter_context(tempfile.NamedTemporaryFile()) for _ in range(2))
+            tally.truncate(self._next_order + ORDERS_PER_WORKER)
+            self._tally = stack.enter_context(mmap.mmap(tally.fileno(), 0))
+            rest = [self._queue, handler, CONCURRENCY, tally.name]
+            self._process = start_worker(stack, contender, kind, delayed_port(milliseconds, server.port), number, rest, self._log)
+            self.close = stack.pop_all().close
+
+    def warm_up(self, size: Size) -> None:
+        seconds, is_warm = 0.0, size == QUICK
+        while not is_warm:
+            figures = self.run_round(size)
+            seconds += ROUND_SECONDS
+            is_warm = seconds >= (MIN_WARM_UP if figures.compiler_share <= WARM_COMPILER_SHARE else MAX_WARM_UP)
+
+    def run_round(self, size: Size) -> Round:
+        """Release orders with one commit, and measure from the first fifth of them until the queue is nearly empty."""
+        count = 2000 if size == QUICK else max(2000, min(size.messages, int(self._rate * ROUND_SECONDS)))
+        numbers = range(self._next_order, self._next_order + count)
+        self._next_order = numbers.stop
+        fill(self._session, self._queue, self._kind, orders(self._kind, numbers))
+        self._session.commit()
+        start, end, _ = (self._reach(numbers, share) for share in (0.2, 0.95, 1.0))
+        done, seconds, processor, compiler = (after - before for before, after in zip(start, end, strict=True))
+        if self._sends:
+            self._empty(self._connection, f"{self._queue}.output")
+        if not done:
+            raise BenchmarkSkipped(f"{self._contender} handled {count} messages too quickly to be measured")
+        self._rate = done / seconds
+        return Round(self._rate, 1e6 * (processor - compiler) / done, compiler / (processor or 1))
+
+    def _reach(self, numbers: range, share: float) -> tuple[int, float, float, float]:
+        """Wait until this share of the orders is handled. Return their count, the time, and the processor times."""
 
         def handled() -> int:
-            return tally.read_bytes().count(1)
+            return self._tally[numbers.start : numbers.stop].count(1)
 
-        wait(lambda: handled() or worker.poll() is not None, 60)
-        wait(lambda: handled() > 0.5 * count, WARM_UP)
-        before, started = handled(), time.monotonic()
-        wait(lambda: handled() > 0.95 * count, WINDOW)
-        done, seconds = handled() - before, time.monotonic() - started
-        if not done:
-            raise BenchmarkSkipped(f"{contender} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
-        return done / seconds
+        wait(lambda: handled() >= share * len(numbers) or self._process.poll() is not None, 60)
+        done, now = handled(), time.monotonic()
+        if done < share * len(numbers):
+            log = Path(self._log.name).read_text()[-1000:]
+            raise BenchmarkSkipped(f"{self._contender} made no progress after {done} of {len(numbers)} messages: {log}")
+        process, compiler = Path(f"/proc/{self._process.pid}"), 0.0
+        for thread in (process / "task").iterdir():
+            with suppress(OSError):  # the thread has ended
+                compiler += processor_seconds(thread) if "Compiler" in (thread / "comm").read_text() else 0.0
+        return done, now, processor_seconds(process), compiler
+
+
+def warm_round(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> Round:
+    """Measure a warm worker, which stays alive until two others have been used."""
+    key = contender, kind, milliseconds, handler
+    if (worker := _workers.pop(key, None)) is None:
+        if len(_workers) > 1:
+            _workers.pop(next(iter(_workers))).close()
+        worker = BenchWorker(*key)
+        atexit.register(worker.close)  # before the servers stop
+        worker.warm_up(size)
+    _workers[key] = worker
+    return worker.run_round(size)
+
+
+def rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
+    return warm_round(contender, kind, milliseconds, handler, size).rate
+
+
+def processor_time(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
+    return warm_round(contender, kind, milliseconds, handler, size).microseconds
+
+
+def fresh_rate(contender: str, kind: str, milliseconds: int, handler: str, size: Size) -> float:
+    """Measure the first round of a new worker."""
+    with closing(BenchWorker(contender, kind, milliseconds, handler)) as worker:
+        return worker.run_round(size).rate
 
 
 RATIOS = tuple(
@@ -256,6 +357,23 @@ RATIOS += tuple(
 )
 RATIOS += tuple(
     Ratio(
+        name=f"Classic {delay} ms away, Java client: confirmed sends{case}, to {RELEASE}",
+        ours=partial(figure, "plain", "Classic", delay, "send"),
+        theirs=partial(figure, RELEASE, "Classic", delay, "send"),
+        target=target,
+        better="lower" if figure is processor_time else "higher",
+        unit="µs/message" if figure is processor_time else "messages/s",
+        pairs=3,
+    )
+    for delay, case, figure, target in (
+        (1, "", rate, 1.3),
+        (1, ", CPU", processor_time, 0.6),
+        (5, "", rate, 0.95),
+        (5, " in a fresh worker", fresh_rate, 0.95),
+    )
+)
+RATIOS += tuple(
+    Ratio(
         name=f"Artemis 5 ms away{'' if 'AMQP' in case else ', Java client'}: read ahead with a Redis history{case}, to {peer}",
         ours=partial(rate, "read ahead", f"read ahead{case}", 5, "nothing"),
         theirs=partial(rate, contender, f"no read ahead{case}", 5, "nothing"),
@@ -278,8 +396,8 @@ RATIOS += (
 )
 
 
-def work(kind: str, url: str, redis: str, queue: str, handler: str, concurrency: str, file: str) -> None:
-    worker = jmsclient.Worker(url, history=f"redis://127.0.0.1:{redis}")
+def work(kind: str, url: str, database: str, queue: str, handler: str, concurrency: str, file: str) -> None:
+    worker = jmsclient.Worker(url, history=f"redis://127.0.0.1:{database}")
     tally, seconds = mmap.mmap(os.open(file, os.O_RDWR), 0), 0.005 if handler == "wait" else WORK.get(kind)
 
     def finish(order: dict, delivery: jmsclient.Delivery) -> None:
