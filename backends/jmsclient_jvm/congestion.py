@@ -19,8 +19,14 @@ class Congestion:
     def __init__(self) -> None:
         self.blocked: dict[Any, str] = {}
         """Each `SendAttempt` that has a session to itself, with its route."""
+        self.closing: dict[Any, str] = {}
+        """Each slot that is being closed because its shared send was blocked, with its route."""
         self._parts: dict[str, tuple[int, int, float]] = {}
         """The next size, the largest size and the expiry. A lost update only costs another attempt, so there is no lock."""
+
+    def affects(self, route: str) -> bool:
+        """Return whether the destination blocks an attempt, or has done so recently."""
+        return route in self.blocked.copy().values() or route in self.closing.copy().values() or self.part_size(route) is not None
 
     def part_size(self, route: str) -> int | None:
         """Return the most messages for the next transaction, or None for all."""

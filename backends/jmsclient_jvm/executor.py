@@ -5,9 +5,11 @@ Application threads never call Java, because such a call cannot be interrupted o
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
@@ -39,6 +41,8 @@ class SerialExecutor:
         self._tasks: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._lock = threading.Lock()  # guards `_thread`
         self._thread: threading.Thread | None = None
+        self._turn = threading.RLock()  # held during a task, and by a thread to which `lend` has returned True
+        self._lent_at = -math.inf
         self.java_thread: Any = None
         """The running thread as Java knows it."""
 
@@ -46,6 +50,13 @@ class SerialExecutor:
     def is_current(self) -> bool:
         """Whether the caller is one of this executor's tasks."""
         return self._thread is threading.current_thread()
+
+    def lend(self, stack: ExitStack) -> bool:
+        """Run no task until `stack` closes, so that the caller can use the tasks' Java objects. Return False during a task."""
+        if is_lent := self._turn.acquire(blocking=False):
+            stack.callback(self._turn.release)
+            self._lent_at = time.monotonic()
+        return is_lent
 
     def post(self, task: Callable[[], object]) -> None:
         """Queue a task. An exception from the task ends the connection, and no task runs after the connection has ended."""
@@ -121,11 +132,13 @@ class SerialExecutor:
                     self._timers.clear()
                     self._thread = self.java_thread = None
                     return False
-        elif self._context.failure is None:
-            try:
-                task()
-            except Exception as error:  # noqa: BLE001  # the error is reported as the cause of the lost connection
-                self._context.lose(error)
+            return True
+        try:
+            with self._turn:
+                if self._context.failure is None:
+                    task()
+        except Exception as error:  # noqa: BLE001  # the error is reported as the cause of the lost connection
+            self._context.lose(error)
         return True
 
     def _next_task(self) -> Callable[[], object] | None:
@@ -140,6 +153,7 @@ class SerialExecutor:
             try:
                 return self._tasks.get(timeout=min(timeout, IDLE_TIMEOUT))
             except Empty:
-                if not timers or self._context.failure is not None:
+                is_idle = not timers and time.monotonic() - self._lent_at >= IDLE_TIMEOUT
+                if is_idle or self._context.failure is not None:
                     self.release_thread()
                     return self._on_idle

@@ -8,7 +8,7 @@ import pytest
 from tests.jvm.deployment import Deployment
 from tests.support.brokers.classic import Classic
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.jms_providers import ArtemisCore
+from tests.support.brokers.jms_providers import ArtemisCore, ClassicOpenWire
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
@@ -43,3 +43,8 @@ def test_classic_cases_pass(tmp_path):
 def test_artemis_cases_pass(tmp_path, tmp_path_factory):
     with contextmanager(started)(RefusingArtemis, tmp_path_factory) as broker:
         assert "skipped" not in run_cases("artemis_cases.py", broker.url, tmp_path)
+
+
+def test_shared_send_cases_pass(tmp_path, tmp_path_factory):
+    with contextmanager(started)(ClassicOpenWire, tmp_path_factory) as broker:
+        assert "skipped" not in run_cases("shared_send_cases.py", broker.url, tmp_path, BROKER_GROUP=str(broker.process_group))

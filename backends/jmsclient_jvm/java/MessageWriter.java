@@ -32,8 +32,8 @@ public final class MessageWriter {
     /**
      * Sends messages in order, and returns a JSON array with the id, timestamp, expiration and priority of each.
      *
-     * @param fields for each message: its body, correlation id, type and reply destination, and then three values per property:
-     *     its name, the name to use if the provider refuses the first, and its value
+     * @param fields for each message: its body or a finished Message, its correlation id, type and reply destination, and then
+     *     three values per property: its name, the name to use if the provider refuses the first, and its value
      * @param numbers for each message: its number of properties, delivery mode, priority and time to live
      */
     public String send(Object session, Object producer, Object[] fields, long[] numbers) throws Exception {
@@ -56,7 +56,8 @@ public final class MessageWriter {
     }
 
     private Object create(Object session, Object body) throws Exception {
-        if (!(body instanceof byte[])) return MessageReader.invoke(createText, session, body);
+        if (body == null || body instanceof String) return MessageReader.invoke(createText, session, body);
+        if (!(body instanceof byte[])) return body;
         Object message = MessageReader.invoke(createBytes, session);
         MessageReader.invoke(writeBytes, message, body);
         return message;

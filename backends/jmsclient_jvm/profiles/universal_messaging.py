@@ -23,6 +23,7 @@ class UniversalMessagingProfile(Profile):
 
     schemes = ("nsp", "nsps", "nhp", "nhps")
     packages = ("com.pcbsys.nirvana.",)
+    reports_pauses = True
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         scheme = endpoint.scheme

@@ -73,7 +73,7 @@ class DirectSender(JvmSender):
             future.wait(None)
         except JmsClientError as error:
             attempted = progress.cancel()
-            failure = self._failure(error, messages, progress.receipts.copy(), attempted)
+            failure = self.failure(error, messages, progress.receipts.copy(), attempted)
             raise failure from failure.__cause__
         finally:
             progress.cancel()

@@ -135,6 +135,8 @@ class Publication:
     in_transaction = False
     """Whether the call's history transaction waits for the sends. A permanent refusal rolls it back, so nothing more is sent."""
     withdrawn = False
+    may_share = True
+    """Whether the messages may be part of a `SharedAttempt`. One that has left them unsent clears this."""
     one_at_a_time = False
     """Whether each attempt sends only the outgoing messages of one received message.
 

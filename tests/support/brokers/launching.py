@@ -193,10 +193,14 @@ class Broker(ABC):
     def store_declarations(self) -> None:  # noqa: B027  # most brokers need no action
         """Make the queues declared so far survive a `kill`."""
 
+    @property
+    def process_group(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
     def send_signal(self, number: int) -> None:
         """Send a signal to the broker's process group. SIGSTOP simulates an unresponsive broker."""
-        assert self._process is not None
-        os.killpg(self._process.pid, number)
+        os.killpg(self.process_group, number)
 
     def logged(self, text: str) -> bool:
         return text in self.log.read_text(errors="replace")
