@@ -17,14 +17,14 @@ from urllib.parse import unquote
 from uuid import UUID
 
 from jmsclient.destination import display_name
-from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import drops, steps
 from jmsclient.history.commands import BEHIND, DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, VERSION, Entry, State
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import stored_id_from_listing
 from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, pages_of
 from jmsclient.history.results import ParkedMessage
-from jmsclient.history.step_decisions import is_trusted, read_steps
+from jmsclient.history.step_decisions import is_trusted, read_ledgers, read_steps
 from jmsclient.history.steps import Step
 from jmsclient.message.dead_letter import IN_DOUBT
 from jmsclient.message.wildcards import names_several
@@ -202,14 +202,14 @@ class Reporter:
             [_ledger_key(self._history, self._trigger, each) for each in entries] or [stored_id_from_listing(key)]
             for key, entries in zip(keys, found, strict=True)
         ]
-        ledgers = self._read_ledgers({key for group in ledger_keys for key in group if key is not None})
+        ledgers = read_ledgers(self._history, self._trigger, {key for group in ledger_keys for key in group if key is not None})
         reports = []
         for key, entries, group in zip(keys, found, ledger_keys, strict=True):
             if not entries:
-                reports.append(_with_steps(replace(self._no_record, key=key), ledgers.get(group[0])))
+                reports.append(_with_steps(replace(self._no_record, key=key), ledgers, group[0]))
                 continue
             latest, *others = (
-                _with_steps(self._of_entry(key, each, now), ledgers.get(ledger_key))
+                _with_steps(self._of_entry(key, each, now), ledgers, ledger_key)
                 for each, ledger_key in zip(entries, group, strict=True)
             )
             reports.append(replace(latest, others=tuple(others)) if others else latest)
@@ -244,11 +244,6 @@ class Reporter:
             retention=self._retention,
             note=_note(state, entry),
         )
-
-    def _read_ledgers(self, keys: set[str]) -> dict[str | None, Entry | None]:
-        if not (keys and self._history.supports_records):
-            return {}
-        return dict(zip(keys, self._history.lookup_many(self._trigger, [(key, steps.KIND) for key in keys]), strict=True))
 
     @cached_property
     def _retention(self) -> timedelta | None:
@@ -369,14 +364,12 @@ def _decision(entry: Entry, now: float) -> ReportedDecision | None:
     return ReportedDecision(kind=kind, by=by, at=_instant(now - entry.decided))
 
 
-def _with_steps(report: KeyReport, ledger: Entry | None) -> KeyReport:
-    if ledger is None:
+def _with_steps(report: KeyReport, ledgers: dict[str, steps.Ledger | None], key: str | None) -> KeyReport:
+    if key is None or key not in ledgers:
         return report
-    try:
-        recorded = tuple(steps.Ledger.of(ledger).to_steps())
-    except IllegalStateError:
+    if (ledger := ledgers[key]) is None:
         return replace(report, note=f"{report.note or ''} Its steps have a format that this release does not know.".lstrip())
-    decision = report.decision
+    recorded, decision = tuple(ledger.to_steps()), report.decision
     if decision is not None and decision.kind == "new" and (kind := step_decision(recorded, decision.by)):
         decision = replace(decision, kind=kind)
     return replace(report, steps=recorded, decision=decision)

@@ -16,8 +16,9 @@ from jmsclient.history import lines, steps
 from jmsclient.history.commands import BEHIND
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.results import ParkedMessage
+from jmsclient.history.step_decisions import read_ledgers
 from jmsclient.history.trigger_records import read_facts
-from jmsclient.trigger.reruns.outlook import RERUN, Outlook, outlooks, readable_ledger
+from jmsclient.trigger.reruns.outlook import RERUN, Outlook, outlooks
 from jmsclient.trigger.reruns.scope import RerunScope
 from jmsclient.trigger.state.origins import is_untaken
 
@@ -123,9 +124,8 @@ class ProspectReader:
 
     def _lookup_answers(self, trigger: str, messages: Sequence[ParkedMessage]) -> list[str | None]:
         keys = [steps.ledger_key(parked.id, parked.source) if parked.reason == "step" else None for parked in messages]
-        wanted = [key for key in keys if key is not None and self._history.supports_records]
-        records = self._history.lookup_many(trigger, [(key, steps.KIND) for key in wanted]) if wanted else []
-        answers = {key: _last_answer(readable_ledger(record)) for key, record in zip(wanted, records, strict=True)}
+        ledgers = read_ledgers(self._history, trigger, [key for key in keys if key is not None])
+        answers = {key: _last_answer(ledger) for key, ledger in ledgers.items()}
         return [answers.get(key or "") for key in keys]
 
 

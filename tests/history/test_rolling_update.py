@@ -17,8 +17,10 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient.history import open_history
-from tests.support.waiting import wait_until
+from jmsclient.history import open_history, step_pages
+from jmsclient.history.steps import REPEAT_WARNING, Ledger, StoredStep
+from jmsclient.trigger.steps.rules import OTHER_BODY
+from tests.support.waiting import TIMEOUT, wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -122,3 +124,36 @@ def test_worker_continues_from_entries_of_another_version(
         second_worker.wait_for_lines("run slow 2", "completed slow 2", "run doubtful 2", "completed doubtful 2")
         assert history.in_doubt() == []
     assert not [line for line in second_worker.output if line.startswith("run done")]
+
+
+def run_order(sources: list[Path], url: str, namespace: str, body: str = "first", failing: str = "") -> list[str]:
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sources))}
+    command = [sys.executable, str(HERE / "rolling_steps_program.py"), url, namespace, body, failing]
+    return subprocess.check_output(command, text=True, env=environment, timeout=TIMEOUT).splitlines()
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-87")
+def test_previous_release_parks_a_message_with_a_continued_ledger(versions: dict[str, list[Path]], shared_url: str) -> None:
+    namespace, names = uuid4().hex, [f"ship-{number}" for number in range(40)]
+    with open_history(shared_url, namespace=namespace) as history:
+        history.trust()
+        assert run_order(versions["this"], shared_url, namespace, failing="ship-35") == [*names[:36], "parked as step"]
+        history.decide_step("orders", "17", done=False, by="on call")
+        assert run_order(versions["previous"], shared_url, namespace) == ["parked as step"]
+        assert [step.state for step in history.steps("orders", "17")] == ["done"] * 35 + ["not_done"]
+        history.decide("orders", "17", "new", "on call")
+        assert run_order(versions["this"], shared_url, namespace) == [*names[35:], "done"]
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-87")
+def test_continued_ledger_keeps_the_previous_releases_doubt_about_a_body(versions: dict[str, list[Path]], shared_url: str) -> None:
+    namespace = uuid4().hex
+    with open_history(shared_url, namespace=namespace) as history:
+        history.trust()
+        recorded = Ledger(steps={f"ship-{number}": StoredStep("done", 1.0) for number in range(40)}, body="another")
+        step_pages.run(step_pages.store(recorded, "orders", "17", ttl=3600.0, caution=0.0), history.exchange)
+        assert run_order(versions["previous"], shared_url, namespace) == ["parked as step"]
+        assert {step.note for step in history.steps("orders", "17")} == {OTHER_BODY + REPEAT_WARNING}
+        assert len(history.steps("orders", "17")) == 40

@@ -14,7 +14,7 @@ from jmsclient.history.commands import BEHIND, INVALID_BODY, Status
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.steps import UNFINISHED_TTL
-from jmsclient.message.dead_letter import DeadLetterRecord
+from jmsclient.message.dead_letter import FAILED_AT, DeadLetterRecord
 from jmsclient.trigger.decision import PUT_BACK
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.state.work_item import WorkItem, is_unmarked
@@ -31,8 +31,9 @@ class EarlierRuns:
         self._declaration = declaration
         self._clock = clock
         self._now = now = clock.wall()
-        record = DeadLetterRecord.read(item.arrival.content.properties())
-        is_own_dead_letter = record.failed_at is not None and record.trigger in (None, declaration.name)
+        properties = item.arrival.content.properties()
+        record = DeadLetterRecord.read(properties) if FAILED_AT in properties else None
+        is_own_dead_letter = record is not None and record.failed_at is not None and record.trigger in (None, declaration.name)
         self._failure = record if is_own_dead_letter else None
         failed_at = now if self._failure is None else self._failure.failed_at or now
         self._set_aside_at = min(failed_at, now - item.parked.age if item.parked else now)

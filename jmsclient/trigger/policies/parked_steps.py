@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any
 
-from jmsclient.history import steps
-from jmsclient.trigger.reruns.outlook import readable_ledger, seconds_until_rerun
+from jmsclient.errors import IllegalStateError
+from jmsclient.history import step_pages, steps
+from jmsclient.trigger.reruns.outlook import seconds_until_rerun
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Effect, ReadEntries
 from jmsclient.trigger.state.work_item import WorkItem
@@ -20,7 +21,15 @@ def read_ledger(item: WorkItem) -> Generator[Effect, Any, steps.Ledger | None]:
     if (key := item.ledger_key) is None:
         return None
     [record] = yield ReadEntries([(key, steps.KIND)])
-    return readable_ledger(record)
+    reading = step_pages.load(key, record)
+    try:
+        ids = next(reading)
+        while True:
+            ids = reading.send((yield ReadEntries(ids)))
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+    except IllegalStateError:
+        return None
 
 
 def will_be_rerun(context: TriggerContext, item: WorkItem) -> Generator[Effect, Any, bool]:

@@ -75,7 +75,7 @@ export async function promptForResult({ title, text, required, yes = "It happene
 	return confirmed ? $("result").value.trim() : null;
 }
 
-const MAX_RESULT_BYTES = 4096; // the most that a history stores
+const MAX_RESULT_BYTES = 65536; // the most that a history stores
 
 /** Return why the server would refuse this result, or "". */
 function resultProblem(text, required) {

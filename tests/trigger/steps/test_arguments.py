@@ -9,8 +9,9 @@ import pydantic
 import pytest
 
 from jmsclient import Delivery, Done, TransientError, resolved_by
+from jmsclient.history.steps import REPEAT_WARNING
 from jmsclient.trigger.steps.arguments import arguments_hash, could_be_position
-from jmsclient.trigger.steps.rules import OTHER_ARGUMENTS, REPEAT_WARNING
+from jmsclient.trigger.steps.rules import OTHER_ARGUMENTS
 
 pytestmark = pytest.mark.rule("TR-87")
 
@@ -34,12 +35,12 @@ def hash_of(value):
 
 @pytest.mark.parametrize("name", ["0", "ship-0", "ship_32", "line 07 of order", "ship[3]", "4711/2"])
 def test_small_separate_number_could_be_a_position(name):
-    assert could_be_position(name)
+    assert could_be_position(name, 1)
 
 
 @pytest.mark.parametrize("name", ["ship", "ship-33", "ship-4711", "s3", "3ds", "oauth2-token", "sha256", "é1"])
 def test_other_name_is_an_identity(name):
-    assert not could_be_position(name)
+    assert not could_be_position(name, 32)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,8 @@ from jmsclient import (
 )
 from jmsclient.history import RedisHistory
 from jmsclient.history.step_decisions import decide_step
-from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY, REPEAT_WARNING
+from jmsclient.history.steps import REPEAT_WARNING
+from jmsclient.trigger.steps.rules import EXPIRED_KEY, LOST, OTHER_BODY
 from tests.support.environment import needs_lua
 from tests.support.payments import Payments
 from tests.support.waiting import TIMEOUT, wait_until

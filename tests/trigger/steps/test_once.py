@@ -156,7 +156,9 @@ def test_deciding_the_message_as_new_never_clears_its_step(payments):
     assert (payments.calls, payments.note()) == (["17"], "ended with TimeoutError: no answer")
 
 
-@pytest.mark.parametrize("result", ["x" * 4095, "é" * 2048, b"bytes", float("nan"), "\ud800"], ids=lambda result: ascii(result)[:9])
+@pytest.mark.parametrize(
+    "result", ["x" * 65535, "é" * 32768, b"bytes", float("nan"), "\ud800"], ids=lambda result: ascii(result)[:9]
+)
 @pytest.mark.slow_except(2)
 def test_result_that_cannot_be_stored_needs_a_decision_that_it_happened(payments, result):
     payments.script = [result]
@@ -460,7 +462,7 @@ def test_wrong_arguments_are_refused(name, function, error):
 def test_limit_of_steps():
     delivery = Delivery.of("17")
     assert [delivery.once(str(number), int, number) for number in range(MAX_STEPS)] == list(range(MAX_STEPS))
-    with pytest.raises(ConfigurationError, match="at most 32 steps"):
+    with pytest.raises(ConfigurationError, match="at most 1,000 steps"):
         delivery.once("one more", pytest.fail)
 
 

@@ -155,5 +155,7 @@ def test_lookup_settles_a_step_whose_record_may_be_lost(restarted):
 
 def test_data_loss_does_not_hide_that_the_ledger_may_have_another_key():
     ledger = MessageLedger(trigger="pay", key="17", known=Ledger(has_gaps=True))
-    ledger.adopt(ledger.known, ledger.replacement(ledger.known, 0.0), Reply(done=False, cautious=True))
+    task = ledger.change(lambda known: known)
+    next(task)
+    task.send([Reply(done=False, cautious=True)])
     assert ledger.known.without_loss().has_gaps

@@ -92,7 +92,7 @@ def test_plain_json_passes_under_a_wrong_or_unsupported_annotation(annotation):
         (str, ID),
         (str | UUID, ID),
         (bytes, b"a"),
-        (list[UUID], [ID] * 200),
+        (list[UUID], [ID] * 2000),
     ],
     ids=lambda part: str(part)[:20],
 )
