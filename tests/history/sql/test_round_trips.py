@@ -2,6 +2,7 @@
 
 import itertools
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from uuid import uuid4
@@ -163,3 +164,30 @@ def test_postgresql_replaces_unchanged_records_without_reading_them(postgresql_u
             replies += history.exchange([record(token="second", expected="first", value=b"2"), claim])
         assert [reply.done for reply in replies] == [True] * 3
         assert history.lookup("t", "a\\b", source="steps").value == b"2"
+
+
+RECORD = partial(Replace, trigger="t", source="steps", value=b"1")
+
+
+def test_unchanged_records_are_replaced_together_with_their_commit(ledger, monkeypatch):
+    history = ledger.history
+    with monkeypatch.context() as patch:
+        patch.delattr(EntryBatch, "exchange")
+        for number in range(3 * PREPARE_AFTER):
+            replacement = RECORD(id="a", token=str(number), expected=str(number - 1) if number else None, value=b"'?%\xff")
+            assert all(reply.done for reply in history.exchange([replacement, RECORD(id=f"new-{number}", token="t")]))
+    stored = history.lookup("t", "a", source="steps")
+    assert (stored.state, stored.token, stored.value) == (State.RECORD, replacement.token, replacement.value)
+
+
+def test_racing_replacements_have_one_winner_and_spare_their_neighbours(ledger):
+    def race(expected, token):
+        return ledger.history.exchange([RECORD(id="shared", token=token, expected=expected), RECORD(id=token, token=token)])
+
+    winner = None
+    with ThreadPoolExecutor(4) as threads:
+        for _ in range(10 * PREPARE_AFTER):
+            tokens = [uuid4().hex for _ in range(4)]
+            replies = list(threads.map(partial(race, winner), tokens))
+            [winner] = [token for token, (shared, _) in zip(tokens, replies, strict=True) if shared.done]
+            assert all(own.done for _, own in replies)

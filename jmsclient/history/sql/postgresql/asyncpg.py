@@ -63,8 +63,8 @@ class AsyncpgDriver(AsyncDriver, PostgresqlDriver):
 
         return self.as_owner(begin)
 
-    def commit_alone(self, name: str, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
-        if self.in_transaction:
+    def commit_alone(self, name: str, statement: str, values: Sequence[Any], preamble: Sequence[str] = ()) -> Sequence[Any] | None:
+        if preamble or self.in_transaction:
             return None
         prepared = self.connection.info
         if statement not in prepared:

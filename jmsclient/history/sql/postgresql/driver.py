@@ -48,10 +48,10 @@ class PostgresqlDriver(Driver):
         """Run the first statements of a handler's transaction, and return its isolation level."""
         return str(self.script([*statements, SHOW_ISOLATION], values).rows[0][0])
 
-    def commit_alone(self, name: str, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+    def commit_alone(self, name: str, statement: str, values: Sequence[Any], preamble: Sequence[str] = ()) -> Sequence[Any] | None:
         """Run a frequent statement at READ COMMITTED and commit, in one round trip. Return its rows, or None if it has not run.
 
-        The driver may prepare the statement as `name`.
+        The driver may prepare the statement as `name`. A `preamble` runs first in the same transaction, and must set its isolation.
         """
         return None
 

@@ -77,11 +77,11 @@ class PsycopgDriver(PostgresqlDriver):
             statements = [_begin_statement(self.raw), *statements]
         return self._send(statements, values)
 
-    def commit_alone(self, name: str, statement: str, values: Sequence[Any]) -> Sequence[Any] | None:
+    def commit_alone(self, name: str, statement: str, values: Sequence[Any], preamble: Sequence[str] = ()) -> Sequence[Any] | None:
         if self.raw.pgconn.transaction_status != IDLE:
             return None
         try:  # the server runs the statements of one message in one transaction
-            return self._send([_READ_COMMITTED, self._prepared(name, statement, ())], values).rows
+            return self._send([*(preamble or [_READ_COMMITTED]), self._prepared(name, statement, ())], values).rows
         except psycopg.Error as error:
             if self._was_deallocated(error):
                 return None

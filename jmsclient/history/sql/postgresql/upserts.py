@@ -48,7 +48,7 @@ UPSERT_AND_UNPARK = f"""WITH written AS ({_ANY_EXPIRY}, namespace, trigger_id, s
         FROM written w WHERE w.state = 'completed')))
     SELECT id, fencing_token, attempt FROM written"""
 # The comparison can precede the write, because `LOCK` keeps other writers away. The result has the defaults of `Reply`.
-_REPLACE = f"""INSERT INTO jmsclient_entries (namespace, trigger_id, source, id, state, token, fencing_token, lease_until, attempt,
+REPLACE = f"""INSERT INTO jmsclient_entries (namespace, trigger_id, source, id, state, token, fencing_token, lease_until, attempt,
         started_at, updated_at, expires_at, body_hash, copies, version)
     SELECT namespace, trigger, source, id, '{State.RECORD.value}', token, trunc(now * 1000000), now, 1,
         now, now, now + ttl, decode(value, 'hex'), 0, {VERSION}
@@ -59,7 +59,7 @@ _REPLACE = f"""INSERT INTO jmsclient_entries (namespace, trigger_id, source, id,
         AND e.id = r.id AND e.expires_at > now), r.expected IS NULL)
     {WRITE[WRITE.index("ON CONFLICT") :]}
     RETURNING id, 0, 1"""
-_UPSERT_AND_REPLACE = f"WITH entries AS ({UPSERT}), records AS ({_REPLACE}) TABLE entries UNION ALL TABLE records"
+_UPSERT_AND_REPLACE = f"WITH entries AS ({UPSERT}), records AS ({REPLACE}) TABLE entries UNION ALL TABLE records"
 # These two take the locks in the same statement, which still sees the rows that a lock's previous holder has committed.
 _CLAIM_SETTINGS = "WHERE set_config('lock_timeout', ?, true) || set_config('synchronous_commit', 'off', true) <> ''"
 LOCK_AND_CLAIM = _UPSERT.format("CAST(? AS float8) + 0 * locks.count", f"FROM ({_LOCK.format(_CLAIM_SETTINGS)}) AS locks")
@@ -107,8 +107,14 @@ def upsert_statement(namespace: str, commands: Sequence[Command], clock_offset: 
     counts = Counter([command.id for command in commands])
     records = to_json([_replacement_as_json_record(namespace, command) for command in replacements if counts[command.id] == 1])
     if len(replacements) == len(commands):
-        return _REPLACE, (values[0], clock_offset, records)
+        return REPLACE, (values[0], clock_offset, records)
     return _UPSERT_AND_REPLACE, (*values, clock_offset, records)
+
+
+def replace_values(namespace: str, commands: Sequence[Replace], clock_offset: float) -> tuple[Any, ...]:
+    """Return the values for `LOCK` followed by `REPLACE`. The commands' ids must differ."""
+    records = [_replacement_as_json_record(namespace, command) for command in commands]
+    return lock_names(namespace, commands), clock_offset, to_json(records)
 
 
 def with_probe(upsert: str, values: Sequence[Any], keys: Sequence[Key], clock_offset: float) -> tuple[str, tuple[Any, ...]]:
