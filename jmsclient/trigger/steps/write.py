@@ -39,10 +39,12 @@ class Write:
         self._gate = gate
         return self.outcome is not None or gate.acquire(timeout=timeout) or self.outcome is not None
 
-    async def wait_async(self) -> None:
+    def future(self) -> asyncio.Future[None]:
+        """Return a future of the running loop that ends with the write."""
         future = self._future = asyncio.get_running_loop().create_future()
-        if self.outcome is None:
-            await future
+        if self.outcome is not None:
+            future.set_result(None)
+        return future
 
     @staticmethod
     def wake(writes: Iterable[Write]) -> None:
