@@ -14,9 +14,8 @@ import math
 import operator
 import secrets
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import replace
-from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 from jmsclient.history.commands import Command, Entry, Replace, Reply
@@ -98,7 +97,8 @@ def _read_page(entry: Entry | None) -> Page | None:
     if entry is None or not entry.value:
         return None
     with decoding():
-        return Page(entry.token, read_rows(json.loads(entry.value), entry.updated), time.time() - entry.updated + PAGE_REUSE)
+        steps = read_rows(json.loads(entry.value), entry.updated)
+    return Page(_name_in(entry.token), entry.token, steps, time.time() - entry.updated + PAGE_REUSE)
 
 
 def _joined(first: Ledger, marker: _Marker, pages: list[Page]) -> Ledger:
@@ -168,26 +168,25 @@ class _Pages(NamedTuple):
     is_final: bool
 
     def store(self, ledger: Ledger, caution: float) -> Writing[tuple[Ledger, Reply]]:
-        kept, added, latest, paged = _paginate(ledger)
-        rows = short_rows(paged) or self._marker_rows(paged, latest)
+        paged, added = (ledger, []) if _changes_only_first_record(ledger) else _paginate(ledger)
+        rows = short_rows(paged) or self._marker_rows(paged)
         first = paged.replacement(self.trigger, self.key, ttl=self.ttl, caution=caution, rows=rows)
-        yield from _send(self._removals(ledger.retired[PAGES_PER_CALL:]))
-        *earlier, last = list(_batches(added)) or [[]]
+        *earlier, last = _batches(added) or [[]]
         for pages in earlier:
             yield [self._write(ledger, page, is_new=True) for page in pages]
-        commands = [*self._removals(ledger.retired[:PAGES_PER_CALL]), *(self._write(ledger, page, is_new=True) for page in last)]
-        reply = (yield [*commands, first])[-1]
+        reply = (yield [*self._removals(ledger.retired), *[self._write(ledger, page, is_new=True) for page in last], first])[-1]
         if not reply.done:
             yield from _send(self._removals(_unnamed(added, reply.entry)))
         elif self.is_final:
             yield from _send(self._removals(paged.retired))
-            for pages in _batches(kept):
+            new_names = {page.name for page in added}
+            for pages in _batches([page for page in paged.pages if page.name not in new_names]):
                 yield [self._write(ledger, page, is_new=False) for page in pages]
         return paged.written_by(first), reply
 
-    def _marker_rows(self, ledger: Ledger, latest: Mapping[str, StoredStep]) -> bytes:
+    def _marker_rows(self, ledger: Ledger) -> bytes:
         fields = to_json([ledger.revision + 1, self.is_final, [page.name for page in ledger.pages], ledger.retired])
-        return b'{"%b":["done",0,%b,%b]]}' % (MARKER.encode(), fields[:-1], ledger.encoded.join(latest))
+        return b'{"%b":["done",0,%b,%b]]}' % (MARKER.encode(), fields[:-1], ledger.encoded.join(ledger.latest or {}))
 
     def _write(self, ledger: Ledger, page: Page, *, is_new: bool) -> Command:
         value = ledger.encoded.join(page.steps)
@@ -199,36 +198,45 @@ class _Pages(NamedTuple):
         return [self._replace_page(f"{token}+removed", token, b"", REMOVED_TTL) for token in tokens]
 
     def _replace_page(self, token: str, expected: str | None, value: bytes, ttl: float) -> Command:
-        id_ = _page_id(self.key, token.partition("+")[0])
+        id_ = _page_id(self.key, _name_in(token))
         return Replace(trigger=self.trigger, id=id_, source=PAGE_KIND, token=token, expected=expected, value=value, history_ttl=ttl)
 
 
-def _paginate(ledger: Ledger) -> tuple[list[Page], list[Page], dict[str, StoredStep], Ledger]:
-    """Return the unchanged pages, the new ones, the steps that stay in the first record, and the ledger that names the pages."""
+def _changes_only_first_record(ledger: Ledger) -> bool:
+    """Return whether the pages can stay as they are. Unlike `_paginate`, this does not look at their steps."""
+    if ledger.latest is None or ledger.retired or len(ledger.latest) > PAGE_STEPS:
+        return False
+    usable_until = min(map(operator.attrgetter("usable_until"), ledger.pages), default=math.inf)
+    return time.time() < usable_until and len(ledger.encoded.join(ledger.latest)) < PAGE_BYTES
+
+
+def _paginate(ledger: Ledger) -> tuple[Ledger, list[Page]]:
+    """Return the ledger with pages that fit its steps, and those of them that are new."""
     now, rest = time.time(), dict(ledger.steps)
     pages: list[Page] = []
-    kept: list[Page] = []
     added: list[Page] = []
     retired: list[str] = []
 
     def add(parts: list[dict[str, StoredStep]]) -> None:
-        new = [Page(secrets.token_urlsafe(6), part, now + PAGE_REUSE) for part in parts]
-        pages.extend(new)
-        added.extend(new)
+        for part in parts:
+            name = secrets.token_urlsafe(6)
+            pages.append(Page(name, name, part, now + PAGE_REUSE))
+            added.append(pages[-1])
 
     for page in ledger.pages:
         steps = {name: rest.pop(name) for name in page.steps if name in rest}
         is_unchanged = len(steps) == len(page.steps) and all(map(operator.is_, steps.values(), page.steps.values()))
         if is_unchanged and now < page.usable_until:
             pages.append(page)
-            kept.append(page)
         else:
             retired.append(page.token)
             add(_split(ledger, steps))
     parts = _split(ledger, rest)
     latest = parts.pop() if parts and len(ledger.encoded.join(parts[-1])) < PAGE_BYTES else {}
     add(parts)
-    return kept, added, latest, replace(ledger, pages=tuple(pages), retired=tuple(retired))
+    paged = replace(ledger, pages=tuple(pages), retired=tuple(retired))
+    paged.latest = latest
+    return paged, added
 
 
 def _split(ledger: Ledger, steps: Mapping[str, StoredStep]) -> list[dict[str, StoredStep]]:
@@ -256,9 +264,12 @@ def _send(removals: list[Command]) -> Writing[None]:
         yield removals
 
 
-def _batches(items: Sequence[_T]) -> Iterator[list[_T]]:
-    remaining = iter(items)
-    return iter(lambda: list(islice(remaining, PAGES_PER_CALL)), [])
+def _batches(items: Sequence[_T]) -> list[Sequence[_T]]:
+    return [items[start : start + PAGES_PER_CALL] for start in range(0, len(items), PAGES_PER_CALL)]
+
+
+def _name_in(token: str) -> str:
+    return token.partition("+")[0]
 
 
 def _page_id(key: str, name: str) -> str:
