@@ -132,8 +132,8 @@ RATIOS = (
     *(
         Ratio(
             name=f"steps: {history}, the {meter} of 320 results of {size:,} bytes, to those of 32",
-            ours=partial(per_message, meter, history, divisor=2000, steps=320, size=size),
-            theirs=partial(per_message, meter, history, divisor=200, steps=32, size=size),
+            ours=partial(per_message, meter, history, divisor=2000, steps=320, result_bytes=size),
+            theirs=partial(per_message, meter, history, divisor=200, steps=32, result_bytes=size),
             target=12.0,
             better="lower",
             unit=meter,

@@ -42,11 +42,18 @@ def compute(ended: threading.Event) -> None:
 
 
 def run(
-    url: str, number: int, handlers: int = 1, steps: int = 1, size: int = 0, *, is_async: bool = False, is_busy: bool = False
+    url: str,
+    number: int,
+    handlers: int = 1,
+    steps: int = 1,
+    result_bytes: int = 0,
+    *,
+    is_async: bool = False,
+    is_busy: bool = False,
 ) -> dict[str, float]:
     """Handle `number` messages after a warm-up, and return the meters per message. `is_busy` adds a thread that computes."""
     warm_up = min(number, 2 * handlers + 10)
-    result, names = "x" * size or None, [f"step-{index}" for index in range(steps)]
+    result, names = "x" * result_bytes or None, [f"step-{index}" for index in range(steps)]
     calls, handled, marks, ended = count(), count(1), [], threading.Event()
 
     def effect() -> str | None:
