@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any
 
 from jmsclient.cli.output import echo, format_json, print_json_lines, print_table
-from jmsclient.cli.steps import step_fields
+from jmsclient.cli.steps import step_fields, summarize_steps
 from jmsclient.destination import display_name
 from jmsclient.errors import printable
 from jmsclient.history.report import KeyReport, describe_duration
@@ -100,7 +100,7 @@ def _cells(report: KeyReport) -> list[str]:
         _time(report.started_at),
         _time(report.updated_at),
         "" if decision is None else f"{decision.kind} by {decision.by} at {_time(decision.at)}",
-        ", ".join(f"{step.name} {step.state.replace('_', ' ')}" for step in report.steps),
+        summarize_steps(report.steps),
     ]
 
 

@@ -1,6 +1,7 @@
 """The commands show, decide and erase the recorded steps of a message (TR-87)."""
 
 import json
+import re
 
 import pytest
 
@@ -59,6 +60,27 @@ def test_show_has_the_lookups_last_answer(jmsclient, history, fields, answer):
     assert f"; its lookup {answer}" in jmsclient("in-doubt", "show", "17", *HISTORY).stdout
     [step] = json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["steps"]
     assert step["lookup_answer"].startswith(answer)
+
+
+@pytest.mark.parametrize("command", [("in-doubt", "show"), ("history", "show", "--trigger", "pay")])
+def test_show_of_a_long_ledger_omits_only_earlier_steps_that_need_no_attention(jmsclient, history, command):
+    steps = {f"ship-{number}": RESERVED for number in range(40)}
+    steps |= {"ship-2": TIMED_OUT, "ship-4": RESERVED._replace(decided_by="ada"), "ship-39": RESERVED._replace(result="x" * 3000)}
+    record(history, **steps)
+    text = jmsclient(*command, "17", *HISTORY).stdout
+    assert re.findall(r"^step ship-(\d+)", text, re.MULTILINE) == ["2", "4", *map(str, range(30, 40))]
+    assert "28 more are done" in text
+    assert f'"{"x" * 1999} [this is the beginning of 3,002 characters' in text
+    listed = json.loads(jmsclient(*command, "17", *HISTORY, "--format", "json").stdout)["steps"]
+    assert [step["result"] for step in listed] == [step.result for step in steps.values()]
+
+
+def test_table_of_reports_counts_the_steps_of_a_long_ledger(jmsclient, history):
+    record(history, **{f"ship-{number}": RESERVED for number in range(40)}, pay=TIMED_OUT)
+    record(history, "18", reserve=RESERVED)
+    text = jmsclient("history", "show", "17", "18", "--trigger", "pay", *HISTORY).stdout
+    assert "40 done, 1 unfinished" in text
+    assert "reserve done" in text
 
 
 def test_show_does_not_advise_done_for_a_step_that_was_not_called(jmsclient, history):

@@ -64,6 +64,29 @@ def test_page_shows_the_step_and_takes_both_answers(open_shop, visit):
 
 
 @pytest.mark.real
+def test_page_of_a_long_ledger_shows_the_last_steps_and_takes_an_answer(open_shop, visit, monkeypatch):
+    pay = Shop.book
+
+    def book(self, message: Message, delivery: Delivery) -> None:
+        for number in range(40):
+            delivery.once(f"ship-{number}", lambda: None)
+        pay(self, message, delivery)
+
+    monkeypatch.setattr(Shop, "book", book)
+    shop = open_shop()
+    park(shop, "17")
+    page = visit(shop.address)
+    click_link(page, "Decide")
+    click_link(page, "17")
+    article = page.get_by_role("article")
+    wait_for_text(article, "Not shown: 32 earlier finished steps.")
+    assert article.locator("dt", has_text="ship-").count() == 8
+    article.get_by_role("button", name="It did not happen").click()
+    page.get_by_role("dialog").get_by_role("button", name="Call it again").click()
+    wait_until(lambda: shop.booked == ["charged again"])
+
+
+@pytest.mark.real
 def test_page_shows_a_lookups_answer_and_offers_to_call_an_uncalled_step(open_shop, visit, monkeypatch):
     shop = open_shop()
     park(shop, "17")

@@ -8,12 +8,14 @@ from jmsclient.history import DocumentHistory, ParkedMessage, Step
 from jmsclient.history.step_decisions import steps_of
 from jmsclient.operations.console.decisions import step_version
 from jmsclient.operations.console.text import Json, as_text
+from jmsclient.operations.shown_steps import shown_steps
 
 
 def step_fields(history: DocumentHistory, parked: ParkedMessage, *, with_results: bool) -> Json:
     """Return the message's `recorded_steps`, if it has any. A result is JSON text, and is as confidential as a body."""
-    rows = [_row(step, with_results) | {"seen": step_version(parked, step)} for step in steps_of(history, parked)]
-    return {"recorded_steps": rows} if rows else {}
+    steps = steps_of(history, parked)
+    rows = [_row(step, with_results) | {"seen": step_version(parked, step)} for step in shown_steps(steps)]
+    return {"recorded_steps": rows, "omitted_steps": len(steps) - len(rows)} if rows else {}
 
 
 def _row(step: Step, with_result: bool) -> Json:

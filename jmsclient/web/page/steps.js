@@ -3,7 +3,7 @@
 import { promptForResult } from "./dialogs.js";
 import { button, h, wrappable } from "./elements.js";
 import { performAction } from "./server.js";
-import { dateTime, elapsed } from "./words.js";
+import { dateTime, elapsed, pluralize } from "./words.js";
 
 const STATES = { done: "Done", not_done: "Not done", unfinished: "Unfinished" };
 const WAIT_ADVICE = "Wait until the step's call cannot arrive any more, and only then check the other service.";
@@ -14,9 +14,10 @@ export const unfinishedSteps = (message) => (message.recorded_steps ?? []).filte
 export const answeredSteps = (message) =>
 	(message.recorded_steps ?? []).filter((step) => step.decided_by && step.decided_by === message.decided_by);
 
-export const stepList = ({ recorded_steps: steps }) =>
+export const stepList = ({ recorded_steps: steps, omitted_steps: omitted }) =>
 	steps?.length > 0 && [
 		h("h2", null, "Steps"),
+		omitted > 0 && h("p", { class: "lead" }, `Not shown: ${pluralize(omitted, "earlier finished step")}. jmsclient in-doubt show --format json lists all.`),
 		h(
 			"dl",
 			{ class: "fields" },
