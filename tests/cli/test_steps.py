@@ -83,6 +83,12 @@ def test_table_of_reports_counts_the_steps_of_a_long_ledger(jmsclient, history):
     assert "reserve done" in text
 
 
+def test_show_does_not_advise_not_done_for_a_step_whose_result_was_too_large(jmsclient, history):
+    record(history, pay=StoredStep("unstored", 1.0, needs_result=True, note="happened, but its result cannot be stored"))
+    text = jmsclient("in-doubt", "show", "17", *HISTORY).stdout
+    assert ("--done says" in text, "--not-done" in text) == (True, False)
+
+
 def test_show_does_not_advise_done_for_a_step_that_was_not_called(jmsclient, history):
     started = StoredStep("started", 1.0, run="rerun", needs_result=True)
     record(history, **rules.start(Ledger(steps={"reserve": RESERVED}), rules.Run(token="rerun"), "pay", started, ["pay"]).steps)
