@@ -18,13 +18,13 @@ pytestmark = pytest.mark.slow
 def test_script_completes_only_booked_orders_whose_worker_crashed(tmp_path: Path) -> None:
     (script,) = [block.text for block in blocks(ROOT / "docs/howto/parked-messages.md") if "history.decide" in block.text]
     url, history_url = "embedded:in-doubt-howto?private=yes", f"sqlite:{tmp_path / 'history.db'}"
-    worker = Worker(url, history=history_url)
+    worker = Worker(url, name="shop", history=history_url)
 
     @worker.trigger("orders", id_from="body.id")
     def book(order: dict) -> None:
         raise InDoubtError("the database did not answer")
 
-    with connect(url) as connection, open_history(history_url) as history:
+    with connect(url) as connection, open_history(history_url, namespace="shop") as history:
         for number in (16, 17):  # the booking of order 17 may still be on its way
             history.claim("queue:///orders", str(number), source="key", lease=0.001)  # a run that is abandoned at once
         for order in ({"id": 16}, {"id": 17}, {"id": 18}, {"id": 18, "correction": True}):

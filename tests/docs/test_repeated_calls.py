@@ -28,8 +28,8 @@ def program_with(page: str, phrase: str) -> ModuleType:
     return load_program(file)
 
 
-def test_first_program_books_once_although_its_lookup_misses_the_row(jms: Jms) -> None:
-    app = load_block("docs/howto/exactly-once.md", "app.py", Path.cwd())
+def test_resolver_program_books_once_although_its_lookup_misses_the_row(jms: Jms) -> None:
+    app = load_block("docs/howto/exactly-once.md", "with_resolver.py", Path.cwd())
     query, inserts = app.query, []
 
     def late_query(sql: str, *values: object) -> list:

@@ -36,7 +36,7 @@ Start = Callable[..., RedisServer]
 
 # -- users and TLS ----------------------------------------------------------------------------------------------------
 
-GUIDE = Path(__file__).parents[3] / "docs/howto/history.md"
+GUIDE = Path(__file__).parents[3] / "docs/howto/redis.md"
 ACL_RULES = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
 
 

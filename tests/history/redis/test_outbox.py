@@ -28,7 +28,7 @@ def test_outbox_works_on_cluster(request):
 
 
 def test_outbox_works_with_documented_acl(start_redis):
-    page = (Path(__file__).parents[3] / "docs/howto/history.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/howto/redis.md").read_text(encoding="utf-8")
     server = start_redis()
     server.execute("ACL", "SETUSER", "worker", "on", ">secret", *re.search(r"~jmsclient:\*[^`]*", page)[0].split())
     check_contract(f"redis://worker:secret@127.0.0.1:{server.port}/0")
