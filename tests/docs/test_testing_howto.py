@@ -19,7 +19,7 @@ def test_example_tests_in_the_testing_howto_pass(tmp_path: Path) -> None:
     for block in blocks(PAGE):
         if block.file is not None:
             (tmp_path / block.file).write_text(block.text, encoding="utf-8")
-    assert "5 passed" in run_pytest(tmp_path)
+    assert "6 passed" in run_pytest(tmp_path)
 
 
 @pytest.mark.slow
