@@ -11,6 +11,9 @@ CONSTANTS = {
     "Id in the history": "jmsclient.history.ids:MAX_ID_BYTES",
     "Selector length": "jmsclient.selector.compiled:MAX_LENGTH",
     "Selector nesting": "jmsclient.selector.building:MAX_DEPTH",
+    "Steps of a message": "jmsclient.history.steps:MAX_STEPS",
+    "Result of a step": "jmsclient.history.steps:MAX_RESULT_BYTES",
+    "Name of a step": "jmsclient.trigger.steps.step_request:MAX_NAME_LENGTH",
     "XML nesting": "jmsclient.message.xml_limits:MAX_DEPTH",
     "XML elements and attributes": "jmsclient.message.xml_limits:MAX_NODES",
     "Attributes of one element": "jmsclient.message.xml_limits:MAX_ATTRIBUTES",
@@ -34,5 +37,5 @@ CONSTANTS = {
 @pytest.mark.parametrize(("row", "constant"), CONSTANTS.items())
 def test_documented_limit_matches_its_constant(row, constant):
     page = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
-    number, mebibytes = re.search(rf"\| {row} \| ([\d,]+)( MiB)?", page).groups()
-    assert int(number.replace(",", "")) * (2**20 if mebibytes else 1) == resolve_name(constant)
+    number, unit = re.search(rf"\| {row} \| ([\d,]+)( [KM]iB)?", page).groups()
+    assert int(number.replace(",", "")) * {None: 1, " KiB": 2**10, " MiB": 2**20}[unit] == resolve_name(constant)
