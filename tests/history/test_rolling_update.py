@@ -1,4 +1,4 @@
-"""Tests that old and new workers can share a history during a rolling update (TR-34 to TR-37, TR-57, TR-63).
+"""Tests that old and new workers can share a history during a rolling update (TR-34 to TR-37, TR-57, TR-63, TR-87, TR-88).
 
 `versions/` holds archives of the sources that a worker on an embedded broker imports, named after their commits, which a clone
 may lack. Replace that of the previous release at each release. The oldest only writes entries for this version to continue.
@@ -17,7 +17,8 @@ from uuid import uuid4
 
 import pytest
 
-from jmsclient.history import open_history, step_pages
+from jmsclient import Connection, connect
+from jmsclient.history import DocumentHistory, open_history, step_pages
 from jmsclient.history.steps import REPEAT_WARNING, Ledger, StoredStep
 from jmsclient.trigger.steps.rules import OTHER_BODY
 from tests.support.waiting import TIMEOUT, wait_until
@@ -35,10 +36,10 @@ pytestmark = pytest.mark.parametrize(
 class WorkerProcess:
     """A worker process of one version. `output` collects the lines that it prints."""
 
-    def __init__(self, sources: list[Path], history: str, namespace: str) -> None:
+    def __init__(self, sources: list[Path], program: str, *arguments: str) -> None:
         self.output: list[str] = []
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sources))}
-        command = [sys.executable, str(HERE / "rolling_program.py"), history, namespace]
+        command = [sys.executable, str(HERE / program), *arguments]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
@@ -62,6 +63,13 @@ class WorkerProcess:
             return missing
 
         wait_until(lambda: not missing_lines(), message=lambda: f"missing: {missing_lines()}; output: {self.output}")
+
+    def stop(self) -> None:
+        """End the worker's input, and wait until it has stopped gracefully."""
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+        assert self.process.wait(TIMEOUT) == 0
+        self._reader.join(TIMEOUT)
 
     def kill(self) -> None:
         self.process.kill()
@@ -91,7 +99,7 @@ def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable
     namespace = uuid4().hex
 
     def start(version: str) -> WorkerProcess:
-        started.append(WorkerProcess(versions[version], shared_url, namespace))
+        started.append(WorkerProcess(versions[version], "rolling_program.py", shared_url, namespace))
         return started[-1]
 
     start.namespace = namespace  # type: ignore[attr-defined]
@@ -157,3 +165,146 @@ def test_continued_ledger_keeps_the_previous_releases_doubt_about_a_body(version
         assert run_order(versions["previous"], shared_url, namespace) == ["parked as step"]
         assert {step.note for step in history.steps("orders", "17")} == {OTHER_BODY + REPEAT_WARNING}
         assert len(history.steps("orders", "17")) == 40
+
+
+class Replicas:
+    """Workers of several versions that run one ordered trigger, on one broker and one history."""
+
+    def __init__(self, versions: dict[str, list[Path]], broker: Connection, history: DocumentHistory, *urls: str) -> None:
+        self.history = history
+        self.workers: list[WorkerProcess] = []
+        self._versions = versions
+        self._broker = broker
+        self._urls = urls
+
+    def start(self, version: str) -> WorkerProcess:
+        sources = self._versions[version]
+        worker = WorkerProcess(sources, "rolling_order_program.py", *self._urls, self.history.namespace)
+        self.workers.append(worker)
+        worker.wait_for_lines(f"started from {sources[0]}")
+        return worker
+
+    def send(self, *orders: str, fault: str = "") -> None:
+        """Send orders, whose first letters are their order keys."""
+        for order in orders:
+            self._broker.send("orders", order, properties={"uuid": order, "customer": order[0], "fault": fault})
+
+    def wait_until_parked(self, **reasons: str) -> None:
+        """Wait until exactly these orders are parked, for these reasons."""
+
+        def parked() -> dict[str, str]:
+            return {message.id: message.reason for message in self.history.in_doubt()}
+
+        wait_until(lambda: parked() == reasons, message=lambda: f"parked: {parked()}")
+
+    def decide_charged(self, order: str) -> None:
+        self.history.decide_step("orders", order, done=True, by="on call", result=None)
+
+    def effects(self, customer: str) -> list[str]:
+        """Return a customer's effects, in the order in which their workers were started."""
+        return [line for worker in self.workers for line in worker.output[1:] if line.split()[1].startswith(customer)]
+
+
+def effects_of(*orders: str) -> list[str]:
+    return [f"{step} {order}" for order in orders for step in ("reserve", "charge", "ship")]
+
+
+@pytest.fixture
+def replicas(versions: dict[str, list[Path]], shared_url: str, tmp_path: Path) -> Iterator[Replicas]:
+    """Yield replicas that attach to this process's embedded broker. Both versions must speak the same protocol for that."""
+    broker_url = f"embedded:?store={tmp_path / 'broker.db'}&attach=yes"
+    with connect(broker_url) as broker, open_history(shared_url, namespace=uuid4().hex) as history:
+        history.trust()
+        replicas = Replicas(versions, broker, history, broker_url, shared_url)
+        yield replicas
+        for worker in replicas.workers:
+            worker.kill()
+
+
+both_directions = pytest.mark.parametrize(("first", "second"), [("previous", "this"), ("this", "previous")])
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-87")
+@both_directions
+def test_step_that_a_kill_left_unfinished_is_not_repeated_by_another_version(replicas: Replicas, first: str, second: str) -> None:
+    active = replicas.start(first)
+    replicas.send("a1", fault="hang")
+    active.wait_for_lines("charge a1")
+    successor = replicas.start(second)
+    active.kill()
+    replicas.wait_until_parked(a1="step")
+    assert [step.state for step in replicas.history.steps("orders", "a1")] == ["done", "unfinished"]
+
+    replicas.decide_charged("a1")
+    successor.wait_for_lines("ship a1")
+    replicas.wait_until_parked()
+    successor.stop()
+    assert replicas.effects("a") == effects_of("a1")
+
+
+@pytest.mark.slow
+@both_directions
+def test_versions_elect_one_replica_and_keep_the_order(replicas: Replicas, first: str, second: str) -> None:
+    orders = {customer: [f"{customer}{number}" for number in range(60)] for customer in "ab"}
+    interleaved = [order for pair in zip(*orders.values(), strict=True) for order in pair]
+    active = replicas.start(first)
+    replicas.send(*interleaved[:2])
+    active.wait_for_lines("ship a0", "ship b0")
+    standby = replicas.start(second)
+    replicas.send(*interleaved[2:20])
+    active.wait_for_lines("ship a9", "ship b9")
+    assert standby.output[1:] == []
+
+    replicas.send(*interleaved[20:-2])
+    active.stop()
+    replicas.send(*interleaved[-2:])
+    standby.wait_for_lines("ship a59", "ship b59")
+    standby.stop()
+    for customer, sent in orders.items():
+        assert replicas.effects(customer) == effects_of(*sent)
+    assert replicas.history.in_doubt() == []
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-88")
+def test_order_behind_a_parked_step_holds_once_the_previous_release_has_stopped(replicas: Replicas) -> None:
+    old = replicas.start("previous")
+    replicas.send("a1", fault="timeout")
+    replicas.send("a2")
+    old.wait_for_lines("ship a2")
+    new = replicas.start("this")
+    old.stop()
+
+    replicas.send("b1", fault="timeout")
+    replicas.send("b2", "b3", "c1")
+    new.wait_for_lines("ship c1")
+    replicas.wait_until_parked(a1="step", b1="step", b2="behind", b3="behind")
+    replicas.decide_charged("a1")
+    replicas.decide_charged("b1")
+    new.wait_for_lines("ship a1", "ship b3")
+    replicas.wait_until_parked()
+    new.stop()
+    assert replicas.effects("a") == ["reserve a1", "charge a1", *effects_of("a2"), "ship a1"]
+    assert replicas.effects("b") == effects_of("b1", "b2", "b3")
+
+
+@pytest.mark.slow
+@pytest.mark.rule("TR-88")
+def test_previous_release_overtakes_followers_but_loses_and_repeats_none(replicas: Replicas) -> None:
+    new = replicas.start("this")
+    replicas.send("a1", fault="timeout")
+    replicas.send("a2")
+    replicas.wait_until_parked(a1="step", a2="behind")
+    old = replicas.start("previous")
+    new.stop()
+    replicas.send("a1", "a2", "a3")  # the first two are resends
+    old.wait_for_lines("ship a3")
+    new = replicas.start("this")
+    old.stop()
+
+    replicas.decide_charged("a1")
+    new.wait_for_lines("ship a2")
+    replicas.wait_until_parked()
+    new.stop()
+    assert replicas.effects("a") == ["reserve a1", "charge a1", *effects_of("a3"), "ship a1", *effects_of("a2")]
