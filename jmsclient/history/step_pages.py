@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 
 from jmsclient.history.commands import Command, Entry, Replace, Reply
-from jmsclient.history.steps import KIND, Ledger, Page, StoredStep, decoding, read_rows, to_json
+from jmsclient.history.steps import KIND, UNFINISHED_TTL, Ledger, Page, StoredStep, decoding, read_rows, to_json
 from jmsclient.history.tokens import new_token
 
 PAGE_KIND = "step_page"
@@ -169,20 +169,30 @@ class _Pages(NamedTuple):
 
     def store(self, ledger: Ledger, caution: float) -> Writing[tuple[Ledger, Reply]]:
         paged, added = (ledger, []) if _changes_only_first_record(ledger) else _paginate(ledger)
-        rows = short_rows(paged) or self._marker_rows(paged)
-        first = paged.replacement(self.trigger, self.key, ttl=self.ttl, caution=caution, rows=rows)
+        outlives_pages = self.is_final and bool(ledger.pages)  # or a kill would leave them behind, where nothing can erase them
+        first = self._first_record(paged, max(self.ttl, UNFINISHED_TTL) if outlives_pages else self.ttl, caution)
         *earlier, last = _batches(added) or [[]]
         for pages in earlier:
             yield [self._write(ledger, page, is_new=True) for page in pages]
         reply = (yield [*self._removals(ledger.retired), *[self._write(ledger, page, is_new=True) for page in last], first])[-1]
         if not reply.done:
-            yield from _send(self._removals(_unnamed(added, reply.entry)))
-        elif self.is_final:
-            yield from _send(self._removals(paged.retired))
-            new_names = {page.name for page in added}
-            for pages in _batches([page for page in paged.pages if page.name not in new_names]):
-                yield [self._write(ledger, page, is_new=False) for page in pages]
+            if unnamed := _unnamed(added, reply.entry):
+                yield self._removals(unnamed)
+        elif outlives_pages:
+            return (yield from self._shorten(paged.written_by(first), {page.name for page in added}))
         return paged.written_by(first), reply
+
+    def _shorten(self, ledger: Ledger, new_names: set[str]) -> Writing[tuple[Ledger, Reply]]:
+        """Let the earlier pages of a stored final ledger expire after `ttl`, and then its first record."""
+        for pages in _batches([page for page in ledger.pages if page.name not in new_names]):
+            yield [self._write(ledger, page, is_new=False) for page in pages]
+        first = self._first_record(ledger, self.ttl, 0.0)
+        replies = yield [*self._removals(ledger.retired), first]
+        return ledger.written_by(first), replies[-1]
+
+    def _first_record(self, ledger: Ledger, ttl: float, caution: float) -> Replace:
+        rows = short_rows(ledger) or self._marker_rows(ledger)
+        return ledger.replacement(self.trigger, self.key, ttl=ttl, caution=caution, rows=rows)
 
     def _marker_rows(self, ledger: Ledger) -> bytes:
         fields = to_json([ledger.revision + 1, self.is_final, [page.name for page in ledger.pages], ledger.retired])
@@ -257,11 +267,6 @@ def _unnamed(pages: list[Page], record: Entry | None) -> list[str]:
     first = Ledger.of(record)
     named = _marker_of(first).pages if MARKER in first.steps else []
     return [page.token for page in pages if page.name not in named]
-
-
-def _send(removals: list[Command]) -> Writing[None]:
-    if removals:
-        yield removals
 
 
 def _batches(items: Sequence[_T]) -> list[Sequence[_T]]:

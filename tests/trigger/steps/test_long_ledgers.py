@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
@@ -182,6 +183,37 @@ def test_pages_are_erased_with_their_ledger(succeeds):
     assert (pages_in(history), Ledger.of(history.lookup("pay", "17", source="steps")).steps) == (0, {})
     order.run()
     assert len(order.calls) == 80
+
+
+@pytest.mark.parametrize("lost_writes", [1, 2, 3])
+def test_kill_after_a_success_leaves_no_page_that_an_erasure_misses(lost_writes):
+    whole, order = Order(DurableHistory(), 40), Order(history := DurableHistory(), 40)
+    whole.run(succeeds=True)
+    order.killed_after = len(whole.writes) - lost_writes
+    order.run(succeeds=True)
+    history.clock.skipped += 2 * DAY
+    erase_steps(history, "pay", "17")
+    assert pages_in(history) == 0
+
+
+@pytest.mark.parametrize("writes", range(3))
+def test_killed_erasure_calls_no_step_and_can_be_repeated(writes):
+    order = Order(history := DurableHistory(), 40)
+    order.run()
+
+    def die(commands):
+        del history.exchange
+        history.exchange(commands[:writes])
+        raise Killed
+
+    history.exchange = die
+    with pytest.raises(Killed):
+        erase_steps(history, "pay", "17")
+    with suppress(UnfinishedStepError):
+        order.run()
+    assert order.calls == order.names
+    erase_steps(history, "pay", "17")
+    assert (pages_in(history), order.ledger().steps, order.ledger().has_gaps) == (0, {}, False)
 
 
 def test_missing_page_lets_none_of_its_steps_run_again():
