@@ -121,10 +121,14 @@ def _with_earlier_release(ledger: Ledger, rows: Mapping[str, StoredStep]) -> Led
         note = (marker.note or OTHER_MESSAGE).partition(". ")[0]
         steps = {name: step.of_other_work(note) for name, step in steps.items() if step.state != "not_done"}
     for name, row in rows.items():
-        has_happened = name in steps and steps[name].state in ("done", "unstored")
-        if not (name == MARKER or row.is_uncalled or row.may_be_lost or has_happened):
+        if not (name == MARKER or row.is_uncalled or row.may_be_lost or _outweighs(steps.get(name), row)):
             steps[name] = row
     return replace(ledger, steps=steps)
+
+
+def _outweighs(step: StoredStep | None, row: StoredStep) -> bool:
+    """Return whether a step counts instead of a row of release 0.18.0, whose "not done" was decided without seeing the step."""
+    return step is not None and (step.state in ("done", "unstored") or (step.is_unfinished and row.state == "not_done"))
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------

@@ -280,6 +280,23 @@ def test_running_message_restores_the_pages_that_the_history_has_lost(kept_until
     assert (list(ledger.steps), order.calls, pages_in(history)) == (order.names, order.names, len(ledger.pages))
 
 
+@pytest.mark.parametrize(
+    ("recorded", "added", "state"),
+    [
+        ("started", "not_done", "started"),
+        ("done", "not_done", "done"),
+        ("started", "done", "done"),
+        ("not_done", "started", "started"),
+    ],
+)
+def test_row_of_the_previous_release_clears_no_step_that_may_have_happened(recorded, added, state):
+    order = Order(history := DurableHistory(), 40)
+    order.store(Ledger(steps=dict.fromkeys(order.names, StoredStep("done", 1.0)) | {"ship-0": StoredStep(recorded, 1.0)}))
+    first = Ledger.of(history.lookup("pay", "17", source="steps"))  # all that release 0.18.0 sees
+    history.exchange([first.with_step("ship-0", StoredStep(added, 2.0)).replacement("pay", "17")])
+    assert order.ledger().steps["ship-0"].state == state
+
+
 def test_another_body_doubts_the_steps_of_every_page():
     order = Order(DurableHistory(), 250)
     order.run(body="first")
