@@ -17,7 +17,7 @@ from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.postgresql.psycopg import PREPARE_AFTER
 from tests.support.environment import unavailable
 from tests.support.servers import mariadb
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.rule("TR-36")]
 
@@ -191,3 +191,24 @@ def test_racing_replacements_have_one_winner_and_spare_their_neighbours(ledger):
             replies = list(threads.map(partial(race, winner), tokens))
             [winner] = [token for token, (shared, _) in zip(tokens, replies, strict=True) if shared.done]
             assert all(own.done for _, own in replies)
+
+
+def test_racing_creations_do_not_deadlock_beside_refused_replacements(ledger):
+    def race(id_, number):
+        refused = [RECORD(id="taken", token="other"), RECORD(id=f"{id_}-missing", token="t", expected="gone")][number % 2]
+        return ledger.history.exchange([RECORD(id=id_, token=str(number)), refused, RECORD(id=f"{id_}-own{number}", token="t")])
+
+    ledger.history.exchange([RECORD(id="taken", token="first")])
+    with ThreadPoolExecutor(6) as threads:
+        for id_ in map(str, range(50)):
+            replies = [[reply.done for reply in each] for each in threads.map(partial(race, f"record{id_}"), range(6))]
+            assert sorted(replies) == [[False, False, True]] * 5 + [[True, False, True]]
+
+
+def test_expired_record_counts_as_missing(ledger):
+    history = ledger.history
+    history.exchange([RECORD(id="a", token="first", history_ttl=0.001)])
+    wait_until(lambda: history.lookup("t", "a", source="steps") is None)
+    assert not history.exchange([RECORD(id="a", token="second", expected="first")])[0].done
+    assert history.exchange([RECORD(id="a", token="third")])[0].done
+    assert history.lookup("t", "a", source="steps").token == "third"
