@@ -14,7 +14,7 @@ from psycopg.rows import dict_row
 
 import jmsclient
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, State, open_history
+from jmsclient.history import Claim, Complete, HistoryTransaction, Replace, SqlHistory, State, open_history
 from jmsclient.history.sql import failover, marks
 from jmsclient.history.sql.postgresql import dialect
 from jmsclient.history.sql_tables import schema
@@ -146,6 +146,13 @@ def test_claim_detects_data_loss_between_periodic_checks(site, events, monkeypat
     assert history.lost_at("orders") is None
     assert is_cautious(history)
     assert len(losses(events)) == 1
+
+
+def test_replacement_with_caution_is_refused_after_a_data_loss(site):
+    process(site.open())
+    site.move_to(site.copy(site.server, "recovery"))
+    [reply] = site.open().exchange([Replace(trigger="orders", id="1", source="steps", token="t", value=b"1", caution=3600)])
+    assert (reply.done, reply.cautious) == (False, True)
 
 
 def test_cautious_mode_allows_first_deliveries_and_ends_after_history_ttl(site):

@@ -22,7 +22,7 @@ from jmsclient.errors import (
     IllegalStateError,
     LeaseLostError,
 )
-from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, State, open_history
+from jmsclient.history import Claim, Complete, HistoryTransaction, Replace, SqlHistory, State, open_history
 from jmsclient.history.commands import Join, Outgoing
 from jmsclient.history.outbox import OutboxQueue
 from jmsclient.history.sql import failover
@@ -212,6 +212,9 @@ def test_engine_gets_its_connections_back_unchanged(url):
         assert session() == before
         handle(history, "1", sell)
         assert session() == before
+        for token, is_done in [("first", True), ("second", False)]:
+            assert history.exchange([Replace(trigger=ORDERS, id="1", source="steps", token=token, value=b"1")])[0].done is is_done
+            assert session() == before
     engine.dispose()
     assert sold(url) == [1, 0]
 

@@ -175,6 +175,31 @@ def test_later_write_keeps_the_pages_as_long_as_the_first_record(succeeds, age):
     assert list(order.ledger().steps) == order.calls == order.names
 
 
+@pytest.mark.parametrize("pause", [DAY / 2, 2 * DAY])
+def test_pages_outlive_the_last_write_of_a_slow_run(monkeypatch, pause):
+    order = Order(history := DurableHistory(), 40)
+    monkeypatch.setattr(step_pages, "time", SimpleNamespace(time=lambda: time.time() + history.clock.skipped))
+
+    async def ship(name):
+        history.clock.skipped += pause if name == "ship-38" else 0
+        return await Order.ship(order, name)
+
+    order.ship = ship
+    order.run()
+    history.clock.skipped += UNFINISHED_TTL - DAY / 4
+    assert list(order.ledger().steps) == order.names
+
+
+def test_success_does_not_shorten_the_pages_of_a_later_write():
+    order = Order(history := DurableHistory(), 40)
+    order.run()
+    stale = order.ledger()
+    order.store(stale.with_step("ship-40", StoredStep("started", 1.0)))
+    step_pages.run(step_pages.store(stale, "pay", "17", ttl=DAY, caution=0.0, is_final=True), history.exchange)
+    history.clock.skipped += 2 * DAY
+    assert len(order.ledger().steps) == 41
+
+
 @pytest.mark.parametrize("succeeds", [True, False])
 def test_pages_are_erased_with_their_ledger(succeeds):
     order = Order(history := DurableHistory(), 40)
@@ -295,6 +320,16 @@ def test_row_of_the_previous_release_clears_no_step_that_may_have_happened(recor
     first = Ledger.of(history.lookup("pay", "17", source="steps"))  # all that release 0.18.0 sees
     history.exchange([first.with_step("ship-0", StoredStep(added, 2.0)).replacement("pay", "17")])
     assert order.ledger().steps["ship-0"].state == state
+
+
+def test_data_loss_that_the_previous_release_has_seen_counts_for_the_pages():
+    order = Order(history := DurableHistory(), 40)
+    steps = {"ship-0": StoredStep("started", 1.0), "ship-1": StoredStep("not_done", 1.0, decided_by="on call")}
+    order.store(Ledger(steps=dict.fromkeys(order.names, StoredStep("done", 1.0)) | steps))
+    first = Ledger.of(history.lookup("pay", "17", source="steps")).after_loss()
+    history.exchange([first.with_step("ship-0", StoredStep("doubted", 2.0, note=rules.LOST)).replacement("pay", "17")])
+    assert "ship-1" not in order.ledger().steps
+    assert order.ledger().without_loss().unfinished == ["ship-0"]
 
 
 def test_another_body_doubts_the_steps_of_every_page():
