@@ -54,7 +54,7 @@ def test_one_error_lists_the_extra_the_runtime_and_each_jar(command, tmp_path):
     [
         (f"{IBM_MQ}&classpath=own", ("com/ibm/mq/MQException", "javax/jms/ConnectionFactory"), "lacks json-20260814.jar; run"),
         ("artemis://host", (), "`jmsclient jars artemis lib`, and put classpath=lib in the URL"),
-        ("artemis://host?classpath=own", (), "lacks artemis-jakarta-client-2.57.0.jar and 25 more jars; run"),
+        ("artemis://host?classpath=own", (), "lacks artemis-jakarta-client-2.58.0.jar and 25 more jars; run"),
         ("openwire://host?classpath=own/*.jar", (), "slf4j-api-2.0.16.jar; run `jmsclient jars openwire own`"),
         ("t3://host?classpath=own", (), "lacks wlthint3client.jar; copy wlthint3client.jar from"),
         ("nsp://host?classpath=own", ("com/pcbsys/nirvana/client/nSession",), "lacks nJMS.jar; copy"),

@@ -18,9 +18,9 @@ class Range(NamedTuple):
         return self.oldest if OLDEST else self.newest
 
 
-ARTEMIS_RANGE = Range("2.40.0", "2.57.0")
-ARTEMIS_CLIENT_RANGE = Range("2.40.0", "2.57.0")
-CLASSIC_RANGE = Range("6.1.7", "6.3.3")
+ARTEMIS_RANGE = Range("2.40.0", "2.58.0")
+ARTEMIS_CLIENT_RANGE = Range("2.40.0", "2.58.0")
+CLASSIC_RANGE = Range("6.1.7", "6.4.0")
 IBM_MQ_RANGE = Range("9.4.2.0", "10.0.1.0")
 
 # Brokers

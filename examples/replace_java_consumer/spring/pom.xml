@@ -4,7 +4,7 @@
  <artifactId>payment-service</artifactId>
  <version>1</version>
  <dependencies>
-  <dependency><groupId>org.apache.artemis</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.57.0</version></dependency>
+  <dependency><groupId>org.apache.artemis</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.58.0</version></dependency>
   <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>6.4.0</version></dependency>
   <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>6.2.5</version></dependency>
   <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.2.5</version></dependency>
