@@ -3,6 +3,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import javax.jms.JMSException;
 
 /**
@@ -20,6 +21,8 @@ public final class Faults {
     public static final AtomicInteger count = new AtomicInteger();
     /** Increment this to invalidate the open producers (2041), as ALTER with FORCE does. */
     public static final AtomicInteger alterations = new AtomicInteger();
+    /** The reason with which a call does not fail, but waits until `clear`. */
+    public static final int STALL = -1;
     private static final Map<List<String>, Rule> rules = new ConcurrentHashMap<>();
 
     /** Fails the call for each message that contains `text`. IBM's client chooses the exception's class, except for reason 0. */
@@ -36,6 +39,10 @@ public final class Faults {
         Rule rule = rules.get(List.of(call.name, call.queue));
         if (rule == null || !new String(call.data, StandardCharsets.UTF_8).contains(rule.text)) return;
         count.incrementAndGet();
+        if (rule.reason == STALL) {
+            while (rules.containsValue(rule)) LockSupport.parkNanos(1_000_000);
+            return;
+        }
         if (rule.reason == 0) throw new JMSException("XYZ0001: an unknown error");
         var inserts = new HashMap<String, Object>(Map.of("XMSC_DESTINATION_NAME", call.queue));
         throw Reason.createException("JMSWMQ2008", inserts, rule.reason, 2, MqCodec.ENVIRONMENT);
