@@ -378,8 +378,15 @@ public final class MessageReader {
             return method.invoke(target, arguments);
         } catch (InvocationTargetException wrapper) {
             if (wrapper.getCause() instanceof Error) throw (Error) wrapper.getCause();
-            throw (Exception) wrapper.getCause();
+            throw convertible((Exception) wrapper.getCause());
         }
+    }
+
+    /** Replaces an exception whose message has an unpaired surrogate, at which JPype ends the process. IBM's client quotes bodies. */
+    private static Exception convertible(Exception error) {
+        String message = error.getMessage();
+        if (message == null || StandardCharsets.UTF_8.newEncoder().canEncode(message)) return error;
+        return new Exception(new String(error.toString().getBytes(StandardCharsets.UTF_8), StandardCharsets.UTF_8));
     }
 
     static Class<?> sibling(Class<?> api, String name) throws ClassNotFoundException {

@@ -273,3 +273,23 @@ def test_traceback_of_an_unmappable_text_has_no_body(connection, message):
     with pytest.raises(errors.MessageFormatError, match="CCSID 500") as raised:
         connection.send("OUT?CCSID=500", message)
     assert "Private" not in "".join(traceback.format_exception(raised.value))
+
+
+HALF_AN_EMOJI = "Private \ud83d"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"body": HALF_AN_EMOJI},
+        {"body": "tea", "correlation_id": HALF_AN_EMOJI},
+        {"body": {"a": HALF_AN_EMOJI}, "kind": MessageKind.MAP},
+        {"body": {"a": 1}, "kind": MessageKind.MAP, "correlation_id": HALF_AN_EMOJI},
+        {"body": [HALF_AN_EMOJI], "kind": MessageKind.STREAM},
+        {"body": "tea", "properties": {"a": HALF_AN_EMOJI}},
+    ],
+)
+def test_unpaired_surrogate_is_refused_and_the_process_survives(connection, fields):
+    with pytest.raises(errors.MessageFormatError) as raised:
+        connection.send("OUT", Message(**fields))
+    assert "Private" not in "".join(traceback.format_exception(raised.value))
