@@ -9,7 +9,6 @@ also lists the pages that it has replaced, and the next write removes them. A mi
 
 from __future__ import annotations
 
-import json
 import math
 import operator
 import secrets
@@ -21,6 +20,7 @@ from typing import Any, NamedTuple, TypeVar
 from jmsclient.history.commands import Command, Entry, Replace, Reply
 from jmsclient.history.steps import KIND, UNFINISHED_TTL, Ledger, Page, StoredStep, decoding, read_rows, to_json
 from jmsclient.history.tokens import new_token
+from jmsclient.message.json_text import parse_json
 
 PAGE_KIND = "step_page"
 MARKER = "(the steps of this message have a newer format; upgrade the workers and commands, and decide no step before that)"
@@ -97,7 +97,7 @@ def _read_page(entry: Entry | None) -> Page | None:
     if entry is None or not entry.value:
         return None
     with decoding():
-        steps = read_rows(json.loads(entry.value), entry.updated)
+        steps = read_rows(parse_json(entry.value), entry.updated)
     return Page(_name_in(entry.token), entry.token, steps, time.time() - entry.updated + PAGE_REUSE)
 
 

@@ -6,7 +6,6 @@ commit's outcome is judged here. A send that fails or blocks ends as unsent, and
 
 from __future__ import annotations
 
-import json
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -20,6 +19,7 @@ import jpype
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConnectionLostError, JmsClientError, RequestTimeoutError, SendError
 from jmsclient.message import PlainContent
+from jmsclient.message.json_text import parse_json
 from jmsclient.transport.shared_send import SharedSend
 from jmsclient_jvm.codec.writer import SentHeaders
 from jmsclient_jvm.sending.base import BLOCKED_AFTER, CHECK_INTERVAL, JvmSender
@@ -176,7 +176,7 @@ class _SendGroup:
     def _final_states(self, tasks: Any) -> Any:
         """Wait until no send can start its commit any more, and every commit has ended or has taken too long."""
         while True:
-            results = json.loads(str(tasks.collect(POLL_MILLISECONDS)))
+            results = parse_json(str(tasks.collect(POLL_MILLISECONDS)))
             states = {state for state, _ in results}
             if TaskState.SENDING in states:
                 if self._gives_up():
