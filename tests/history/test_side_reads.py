@@ -129,7 +129,10 @@ def test_absent_records_cost_no_round_trip(counted):
         for _ in range(PREPARE_AFTER):
             trips(1, with_reads=True), trips(1, with_reads=False)
         for size in (1, 3, 150):
-            assert trips(size, with_reads=True) == trips(size, with_reads=False), size
+            with_reads, without = trips(size, with_reads=True), trips(size, with_reads=False)
+            # Replacements without any other command have a shortcut. A read costs them no more than a claim does.
+            assert without.pop(1) <= with_reads.pop(1) <= without[1], size
+            assert with_reads == without, size
 
     compare()
     if history.transactional:

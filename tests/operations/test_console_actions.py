@@ -1,5 +1,6 @@
 """An action applies to what the operator saw, and its result is done, refused or unknown (OP-11)."""
 
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
@@ -235,12 +236,14 @@ class DecisionProxy(Proxy):
     def __init__(self, url):
         super().__init__(url)
         self.is_stored = lambda: False
+        self._switching = threading.Lock()  # or a slow check would begin to drop replies after the call has ended
 
     def _forward(self, source, target, direction):
         def recv(size):
             data = source.recv(size)
-            if direction == "from the broker" and self.is_stored():
-                self.swallow(direction)
+            with self._switching:
+                if direction == "from the broker" and self.is_stored():
+                    self.swallow(direction)
             return data
 
         super()._forward(Mock(wraps=source, recv=recv), target, direction)
@@ -256,8 +259,9 @@ class DecisionProxy(Proxy):
             try:
                 return exchange(history, commands)
             finally:
-                self.is_stored = lambda: False
-                self._swallows.clear()
+                with self._switching:
+                    self.is_stored = lambda: False
+                    self._swallows.clear()
 
         monkeypatch.setattr(type(direct), "exchange", deciding)
 
@@ -408,7 +412,7 @@ def test_dialog_explains_a_result_that_cannot_be_stored(paying_handler, shop, vi
     page = open_message(shop, visit, "17")
     press(page, "It happened")
     field = page.get_by_label("Result as JSON")
-    problems = {"  ": "Spaces alone", "{id: 1}": "not valid JSON", "R-17": "double quotes", f'"{"é" * 2048}"': "4,098 bytes"}
+    problems = {"  ": "Spaces alone", "{id: 1}": "not valid JSON", "R-17": "double quotes", f'"{"é" * 32768}"': "65,538 bytes"}
     for text, problem in problems.items():
         field.fill(text)
         press(page.get_by_role("dialog"), "It happened")

@@ -91,7 +91,7 @@ def test_rejected_message_is_not_trusted_as_worker_dead_letter_on_classic(classi
 
 
 @pytest.mark.parametrize("outbox", [False, True])
-def test_reply_does_not_run_a_management_request(artemis, outbox, tmp_path):
+def test_reply_does_not_run_a_management_request(artemis, outbox, tmp_path, caplog):
     other = "other." + secrets.token_hex(4)
     worker = Worker(artemis.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
@@ -103,7 +103,8 @@ def test_reply_does_not_run_a_management_request(artemis, outbox, tmp_path):
         consumer = connection.create_session().create_consumer(other)
         pause = {"_AMQ_ResourceName": f"queue.{other}", "_AMQ_OperationName": "pause"}
         sender.send(INBOX, "[]", reply_to="activemq.management", properties=pause)
-        assert consumer.receive(30).properties["JMS_jmsclient_error_type"] == "InvalidDestinationError"
+        wait_until(lambda: worker.triggers[f"queue:///{INBOX}"].counters["completed"])
+        assert ("a reply is dropped" in caplog.text, consumer.receive(0)) == (True, None)
         assert not connection.administration.statistics(other).consumption_paused
 
 
