@@ -130,7 +130,7 @@ def test_sends_that_a_frozen_broker_confirms_after_a_stop_are_not_committed(scen
     with scene.worker:
         scene.warm_up(scene.free)
         has_begun, run = threading.Event(), JvmSharedSend.run_together
-        monkeypatch.setattr(JvmSharedSend, "run_together", lambda *arguments: has_begun.set() or run(*arguments))
+        monkeypatch.setattr(JvmSharedSend, "run_together", lambda _, *arguments: has_begun.set() or run(*arguments))
         with frozen_at_next_sends(scene) as orders:
             wait_until(lambda: set(orders) <= set(scene.runs) and has_begun.is_set())
             stopping = threading.Thread(target=scene.worker.stop, kwargs={"timeout": 0.3})
