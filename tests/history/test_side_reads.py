@@ -13,6 +13,7 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.history import Claim, CommandBatch, Complete, Read, Replace, State, open_history
+from jmsclient.history.sql import store
 from jmsclient.history.sql.postgresql.psycopg import PREPARE_AFTER
 from tests.support.waiting import wait_until
 
@@ -99,8 +100,10 @@ def use_a_transaction(history):
         pass
 
 
-def test_absent_records_cost_no_round_trip(counted):
+def test_absent_records_cost_no_round_trip(counted, monkeypatch):
     history, proxy = counted
+    # This shortcut takes no reads, so compare replacements on the path that does.
+    monkeypatch.setattr(store, "_are_plain_replacements", lambda _: False)
     numbers = map(str, itertools.count())
     write_line(history, "expired", history_ttl=0.001)
     wait_until(lambda: history.lookup("t", "expired", source="line") is None)
@@ -129,10 +132,7 @@ def test_absent_records_cost_no_round_trip(counted):
         for _ in range(PREPARE_AFTER):
             trips(1, with_reads=True), trips(1, with_reads=False)
         for size in (1, 3, 150):
-            with_reads, without = trips(size, with_reads=True), trips(size, with_reads=False)
-            # Replacements without any other command have a shortcut. A read costs them no more than a claim does.
-            assert without.pop(1) <= with_reads.pop(1) <= without[1], size
-            assert with_reads == without, size
+            assert trips(size, with_reads=True) == trips(size, with_reads=False), size
 
     compare()
     if history.transactional:
