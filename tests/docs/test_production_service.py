@@ -161,7 +161,9 @@ def test_own_test_passes_and_the_commands_find_the_service(jmsclient: CommandLin
     for block in blocks(ROOT / PAGE):
         if block.file is not None:
             jmsclient.write(block.file, style(block.text))
-    assert "= 1 passed" in run_pytest(jmsclient.folder)
+        if block.file == "test_app.py":  # a reader has only the earlier files by now
+            report = run_pytest(jmsclient.folder)
+    assert "= 1 passed" in report
     explained = jmsclient("explain", "feeds:worker")
     assert explained.returncode == 0, explained.stderr
     assert [name for name in ("shipments", "positions", "depots") if name not in explained.stdout] == []
