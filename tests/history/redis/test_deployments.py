@@ -355,11 +355,11 @@ def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisServer], events
 
 
 def test_resume_command_finds_the_holds_of_a_cluster(cluster: list[RedisServer], capsys: pytest.CaptureFixture[str]) -> None:
-    with open_history(cluster_url(cluster), namespace="held") as history:
+    with open_history(cluster_url(cluster), namespace="resumed") as history:
         assert history.holds is not None
         for trigger in TRIGGERS:
             assert history.holds.update(trigger, b"1", 60.0, resume=False).is_held  # the generation shows an emptied server
-        assert main(["triggers", "resume", "--all", "--history", cluster_url(cluster), "--namespace", "held"]) == 0
+        assert main(["triggers", "resume", "--all", "--history", cluster_url(cluster), "--namespace", "resumed"]) == 0
         assert capsys.readouterr().out.count("is resumed in all workers") == len(TRIGGERS)
         assert history.holds.triggers() == dict.fromkeys(TRIGGERS, False)
 
