@@ -7,6 +7,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -50,6 +51,8 @@ class Carrier:
         """What the call of `step` gets until the second health check."""
         self.health_checks = 0
         """Only a suspended trigger makes them."""
+        self.is_down = False
+        """Whether every request gets a 503."""
         self.hangs = False
         self.is_hanging, self.is_released = threading.Event(), threading.Event()
 
@@ -82,6 +85,8 @@ class Carrier:
         return hangs
 
     def _answer(self, request: httpx2.Request) -> httpx2.Response:
+        if self.is_down:
+            return httpx2.Response(503)
         if request.url.path == "/status":
             self.health_checks += 1
             if self.health_checks > 1:
@@ -117,17 +122,17 @@ def build(style: Callable[[str], str], tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_HISTORY", "sqlite:history.db")
 
-    def load(name: str, *, without: str = "") -> ModuleType:
-        (tmp_path / name).write_text(style(re.sub(without, "", block_of(PAGE, name))), encoding="utf-8")
+    def load(name: str, old: str, new: str) -> ModuleType:
+        (tmp_path / name).write_text(style(re.sub(old, new, block_of(PAGE, name))), encoding="utf-8")
         return load_program(tmp_path / name)
 
-    def build(carrier: Carrier, *, has_lookup: bool = True) -> ModuleType:
-        module = load("carrier.py", without="" if has_lookup else "@resolved_by.*\n")
+    def build(carrier: Carrier, *, has_lookup: bool = True, settings: str = "") -> ModuleType:
+        module = load("carrier.py", "" if has_lookup else "@resolved_by.*\n", "")
         transport = httpx2.MockTransport(carrier.respond_async if style is as_async else carrier.respond)
         module.client = type(module.client)(base_url="http://carrier.test", transport=transport)
         monkeypatch.setattr(httpx2, "get", lambda url, timeout: carrier.respond(httpx2.Request("GET", url)))
         monkeypatch.setitem(sys.modules, "carrier", module)
-        return load("app.py")
+        return load("app.py", "(?=timeout=25)", settings)
 
     return build
 
@@ -273,6 +278,25 @@ def test_outage_that_answers_503_suspends_the_trigger_after_ten_shipments(jms: J
 
     wait_until(lambda: worker.triggers["shipments"].state == "suspended")
     assert len(jms.in_doubt) == 10
+
+
+@pytest.mark.parametrize("style", [str], ids=["plain"])
+def test_one_shipment_outlasts_hours_of_503_with_the_settings_for_long_outages(jms: Jms, build: Build) -> None:
+    carrier = Carrier()
+    carrier.is_down = True
+    jms.run(build(carrier, settings="suspend_after=1, max_deliveries=1000, ").worker)
+    outage_ends_at = jms.clock.monotonic() + 3 * 3600
+    jms.send("shipments", shipment(17))
+    jms.send("shipments", shipment(17) | {"id": 18})
+    while jms.clock.monotonic() < outage_ends_at:
+        with suppress(AssertionError):
+            jms.settled()
+        jms.clock.advance(600)
+
+    carrier.is_down = False
+
+    assert [jms.receive("shipped").body for _ in range(2)] == [SHIPPED, SHIPPED | {"id": 18}]
+    assert (carrier.effects, jms.in_doubt) == ([[17, 18], [17, 18]], [])
 
 
 @each_step
