@@ -24,7 +24,7 @@ from jmsclient.cli.explanation.sentences import Consequence, Mark
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event, subscribe
 from jmsclient.history import HistoryTransaction, entries, memory
-from jmsclient.testing.fixture.crash_steps import CrashSteps
+from jmsclient.testing.fixture.crash_steps import Crash, CrashSteps
 from jmsclient.testing.fixture.histories import CrashDatabaseHistory, CrashMemoryHistory
 from jmsclient.testing.fixture.in_doubt import list_parked
 from jmsclient.testing.fixture.jms import CrashScenario, failures_of
@@ -89,6 +89,7 @@ class Rig:
         self.calls: dict[str, list[float]] = defaultdict(list)
         """For each label, the times of its calls."""
         self.succeeded: list[str] = []
+        self._kills = 0
         self.answered: list[str] = []
         self.asked: list[str] = []
         self.answer: Any = Status[configuration["resolver"] or "NEW"]
@@ -163,7 +164,7 @@ class Rig:
             **FORMS[settings["form"]],
             **{name: settings[name] for name in ("id_from", "in_doubt", "in_progress", "history_unavailable", "non_persistent")},
             **{name: settings[name] for name in ("on_error", "error_destination", "timeout", "suspend_after")},
-        )(self._handler(self._handle))
+        )(self._handler(partial(self._handle, self._kills)))
         return worker
 
     @property
@@ -226,7 +227,7 @@ class Rig:
         )
         return handler
 
-    def _handle(self, deliveries: list[Delivery]) -> Iterator[str | InStep]:
+    def _handle(self, earlier_kills: int, deliveries: list[Delivery]) -> Iterator[str | InStep]:
         labels = [_label(delivery.message) for delivery in deliveries]
         for label in labels:
             self.calls[label].append(self.clock.monotonic())
@@ -240,6 +241,8 @@ class Rig:
                 raise step("the test's error")
             elif step != OK:
                 step()
+        if self._kills > earlier_kills:  # unlike a real kill, a `Crash` leaves the worker's threads running
+            raise Crash
         for delivery in deliveries:
             delivery.send("invoices", "invoice")
         self.succeeded += labels
@@ -325,6 +328,7 @@ class Rig:
         relays = self.workers[-1].relays.values()
         self.until(lambda: self.trigger.error or (any(relay.error for relay in relays) and not self.trigger.active_messages))
         self.stop(grace=0)
+        self._kills += 1
         self.jms._backend.steps = None
         self._steps = CrashSteps()
 

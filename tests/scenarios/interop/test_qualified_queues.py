@@ -189,4 +189,5 @@ def test_dead_letter_reaches_the_subscription_or_stays(url, artemis, selector):
         )
         can_read_selector = url.startswith("artemis:") or (url.startswith("amqp:") and VISITOR not in url)
         moved = int(can_read_selector and selector == "x IS NULL")
-        assert (done.returncode, address.depths()) == (1 - moved, {address.target: moved, address.name: 0, errors: 1 - moved})
+        assert done.returncode == 1 - moved, done.stdout + done.stderr
+        assert address.depths() == {address.target: moved, address.name: 0, errors: 1 - moved}

@@ -33,7 +33,7 @@ def test_changed_behaviour_is_found_and_a_broken_side_is_an_error(tmp_path, monk
     monkeypatch.setattr(against, "ROOT", tmp_path)
 
     def run(commit):
-        monkeypatch.setattr("sys.argv", ["against", commit, "--schedules", "10"])
+        monkeypatch.setattr("sys.argv", ["against", commit, "--schedules", "30"])
         return against.main()
 
     assert run("HEAD") == 0

@@ -96,11 +96,14 @@ class Proxy:
         while not self._stopped.is_set():
             try:
                 client, _ = self._server.accept()
+            except OSError:
+                continue
+            try:
                 if self.refusing:
-                    client.close()
-                    continue
+                    raise ConnectionRefusedError
                 broker = socket.create_connection(self._broker_address, timeout=10)
             except OSError:
+                client.close()
                 continue
             broker.settimeout(None)
             with self._lock:
