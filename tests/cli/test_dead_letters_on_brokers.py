@@ -25,7 +25,7 @@ worker = Worker({url!r}, history="sqlite:history.db")
 def book(order: str) -> None:
     if {bug}:
         raise KeyError("no price")
-    print("booked", order, flush=True)
+    print("booked " + order, flush=True)
 """
 
 

@@ -87,7 +87,7 @@ worker = Worker({url!r}, history="sqlite:history.db")
 
 @worker.trigger("queue:///{name}")
 def book(order: str) -> None:
-    print("booked", order, flush=True)
+    print("booked " + order, flush=True)
 """
 
 ON_ARTEMIS = pytest.mark.parametrize("url", ["artemis"], indirect=True)
