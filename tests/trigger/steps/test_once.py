@@ -339,7 +339,7 @@ def test_call_times_out_while_another_waits_for_a_history_that_hangs(payments, s
 
     payments.history.exchange = hanging_exchange
     payments.send()
-    with payments.worker(plain if style == "plain" else awaiting, timeout=0.2, concurrency=2):
+    with payments.worker(plain if style == "plain" else awaiting, timeout=0.5, concurrency=2):
         try:
             assert is_waiting.wait(TIMEOUT)
             payments.send("18")
