@@ -170,9 +170,10 @@ RECORD = partial(Replace, trigger="t", source="steps", value=b"1")
 
 
 def test_unchanged_records_are_replaced_together_with_their_commit(ledger, monkeypatch):
-    history = ledger.history
+    history, [(version,)] = ledger.history, ledger.query("SELECT version()")
     with monkeypatch.context() as patch:
-        patch.delattr(EntryBatch, "exchange")
+        if "PostgreSQL" in version or "MariaDB" in version:  # MySQL has no anonymous blocks, and takes the general path
+            patch.delattr(EntryBatch, "exchange")
         for number in range(3 * PREPARE_AFTER):
             replacement = RECORD(id="a", token=str(number), expected=str(number - 1) if number else None, value=b"'?%\xff")
             assert all(reply.done for reply in history.exchange([replacement, RECORD(id=f"new-{number}", token="t")]))
