@@ -52,6 +52,11 @@ class Deployment:
         self.history.decide(Q, "1", "new", "ada", source="uuid")
 
 
+def suspend(worker):
+    worker.triggers[Q].suspend()
+    wait_until(lambda: worker.triggers[Q].state == "suspended")
+
+
 @pytest.fixture
 def deployment(tmp_path, monkeypatch):
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.02)
@@ -84,7 +89,7 @@ def test_message_stays_for_its_brokers_worker_only_while_that_runs(deployment, c
     with deployment.worker("south"):
         with deployment.worker("north") as north:
             deployment.receive_and_park("north")
-            north.triggers[Q].suspend()
+            suspend(north)
             deployment.decide()
             wait_until(lambda: f"'1' waits for the worker on {deployment.url('north')}" in caplog.text)
             assert deployment.reruns == []
@@ -94,7 +99,7 @@ def test_message_stays_for_its_brokers_worker_only_while_that_runs(deployment, c
 def test_message_does_not_wait_for_a_killed_worker(deployment, monkeypatch):
     with deployment.worker("south"), deployment.worker("north") as north:
         deployment.receive_and_park("north")
-        north.triggers[Q].suspend()
+        suspend(north)
         monkeypatch.setattr(RecordedRun, "is_alive", False)
         deployment.decide()
         assert wait_until(lambda: deployment.reruns) == ["south"]
