@@ -73,7 +73,7 @@ def test_only_one_lane_waits_long_for_an_unresponsive_broker(monkeypatch, halt):
     close, waits = ScriptedSession.close, []
 
     def close_at_the_deadline(session, deadline):
-        if session.transaction is not None:
+        if session.transaction is not None and session.transport in backend._transports:  # not a session of an earlier test
             waits.append(max(0, deadline - time.monotonic()))
             time.sleep(waits[-1])
         close(session, None)
