@@ -281,10 +281,29 @@ def test_outage_that_answers_503_suspends_the_trigger_after_ten_shipments(jms: J
 
 
 @pytest.mark.parametrize("style", [str], ids=["plain"])
-def test_one_shipment_outlasts_hours_of_503_with_the_settings_for_long_outages(jms: Jms, build: Build) -> None:
+def test_two_decisions_finish_the_shipments_that_a_long_outage_has_left(jms: Jms, build: Build) -> None:
     carrier = Carrier()
     carrier.is_down = True
-    jms.run(build(carrier, settings="suspend_after=1, max_deliveries=1000, ").worker)
+    jms.run(build(carrier).worker)
+    jms.send("shipments", shipment(17))
+    jms.send("shipments", shipment(17) | {"id": 18})
+    assert (len(jms.in_doubt), len(jms.followers)) == (1, 1)
+
+    carrier.is_down = False
+    for _ in range(2):
+        jms.decide(*jms.in_doubt)
+        jms.settled()
+        jms.clock.advance(601)
+
+    assert [jms.receive("shipped").body for _ in range(2)] == [SHIPPED, SHIPPED | {"id": 18}]
+    assert (carrier.effects, jms.in_doubt) == ([[17, 18], [17, 18]], [])
+
+
+@pytest.mark.parametrize("style", [str], ids=["plain"])
+def test_one_shipment_outlasts_hours_of_503_if_it_suspends_the_trigger(jms: Jms, build: Build) -> None:
+    carrier = Carrier()
+    carrier.is_down = True
+    jms.run(build(carrier, settings="suspend_after=1, ").worker)
     outage_ends_at = jms.clock.monotonic() + 3 * 3600
     jms.send("shipments", shipment(17))
     jms.send("shipments", shipment(17) | {"id": 18})
