@@ -149,9 +149,9 @@ def test_single_replica_is_active_at_once_after_a_kill(service):
     killed = service.start("killed")
     killed.kill()
     killed.wait()
+    service.begin_traffic()  # first, because an empty quorum queue's count of consumers proves nothing
     service.start("restarted")
     started = time.time()
-    service.begin_traffic()
     service.wait_for_calls("restarted")
     service.assert_order_is_kept()
     print(f"the first call began {service.calls()[0].at - started:.2f} s after the start")
