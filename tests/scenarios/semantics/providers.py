@@ -218,8 +218,6 @@ class Broker(Provider):
         self.defers_release = profile.defers_release
         self.requeues_as_returned = profile.requeues_as_returned
         super().__init__(connect(url, client_id=f"semantics-{secrets.token_hex(4)}"), adapter)
-        if profile.error_queue is not None:
-            self._drain(profile.error_queue, 0)  # other tests leave dead letters there, some with unreadable bodies
 
     def now(self) -> float:
         return (time.time() + CLOCK_TOLERANCE) / self.time_scale
@@ -228,6 +226,9 @@ class Broker(Provider):
         time.sleep(seconds * self.time_scale)
 
     def name(self, kind: type[Destination], *, limit: int | None = None) -> str:
+        if self._profile.error_queue is not None:
+            # Other tests leave dead letters there, some with unreadable bodies. So does a walk that Hypothesis has cut short.
+            self._drain(self._profile.error_queue, 0)
         number = next(self._numbers)
         if limit is not None and self._profile.limited is None:
             return self._create_limited(kind, limit)
