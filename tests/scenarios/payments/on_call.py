@@ -46,7 +46,11 @@ class OnCall:
     def _decision(self, claim):
         """Return the options of `in-doubt decide`, or None if it is too early to tell."""
         if self._has_steps:
-            (details,) = json_lines(self._run("in-doubt", "show", claim, "--format", "json"))
+            shown = self._command("in-doubt", "show", claim, "--format", "json")
+            if f"no message '{claim}' is In Doubt" in shown.stderr:  # a worker has finished the claim since `list`
+                return None
+            assert shown.returncode == 0, shown.stdout + shown.stderr
+            (details,) = json_lines(shown.stdout)
             if all(step["state"] != "unfinished" for step in details.get("steps", ())):
                 return ["--new"]
         may_still_be_paid = self._may_still_be_paid(int(claim))  # asked first, because a request can end at any time
