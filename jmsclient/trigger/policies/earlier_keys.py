@@ -12,7 +12,7 @@ from jmsclient.history.commands import Entry, Reply
 from jmsclient.message import Message
 from jmsclient.trigger.decision import InDoubtReason
 from jmsclient.trigger.declaration.xml_keys import AmbiguousId
-from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.policies.claim_releases import undo_claim
 from jmsclient.trigger.sending.dead_letters import failed_run
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import (
@@ -29,7 +29,6 @@ class EarlierKeyPolicy:
     def __init__(
         self,
         context: TriggerContext,
-        disposal: Disposal,
         *,
         claim_again: Callable[[WorkItem], PolicySteps],
         in_doubt: Callable[[WorkItem, InDoubtReason], PolicySteps],
@@ -37,7 +36,7 @@ class EarlierKeyPolicy:
         self._declaration = context.declaration
         body_check = context.declaration.options.body_check
         self._hashed_parts = context.declaration.context.isolate(body_check) if callable(body_check) else True
-        self._disposal = disposal
+        self._context = context
         self._claim_again = claim_again
         self._in_doubt = in_doubt
 
@@ -56,12 +55,12 @@ class EarlierKeyPolicy:
             if entry is None:
                 continue
             if not isinstance(key, AmbiguousId):
-                yield from self._disposal.undo_claim(item)
+                yield from undo_claim(self._context, item)
                 item.id, item.source = key
                 return (yield from self._claim_again(item))
             if claim.done and not _is_known_dead_letter(item, claim.entry, entry):
                 if not self._declaration.durable:  # the message is dead-lettered, which would leave its claim behind
-                    yield from self._disposal.undo_claim(item)
+                    yield from undo_claim(self._context, item)
                 return (yield from self._in_doubt(item, "key_changed"))
         return None
 

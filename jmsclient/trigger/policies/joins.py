@@ -66,7 +66,7 @@ class JoinPolicy:
             return (yield from self._failure_policy.failed(item, error))
         if activation is None:
             self._emit("no_activation", item, logging.ERROR, "has no activation id, which this join requires, and is dead-lettered")
-            return (yield from self._disposal.dead_letter(item, "no_activation"))
+            return (yield from self._disposal.dead_lettering.dead_letter(item, "no_activation"))
         slot = self._slot(item, join) if join.kind == "and" else "first"
         command = self._context.commands.join(item, join, activation, slot, envelope)
         reply: Reply = yield QueryHistory(command)

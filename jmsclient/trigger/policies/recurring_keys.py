@@ -18,7 +18,7 @@ from jmsclient.history import crashes
 from jmsclient.history.commands import VERSION, CommandBatch, Entry, Read, Reply, State
 from jmsclient.history.crashes import CrashRecord
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.policies.disposal import Disposal
+from jmsclient.trigger.policies.claim_releases import undo_claim
 from jmsclient.trigger.policies.parked_steps import read_ledger
 from jmsclient.trigger.reruns.scope import can_take_steps
 from jmsclient.trigger.state.context import TriggerContext
@@ -30,10 +30,9 @@ from jmsclient.trigger.state.work_item import WorkItem, readable_body_hash, sepa
 class RecurringKeyPolicy:
     """Applies the rule to one lane, if it `applies`. `decide` receives the reply to a further claim."""
 
-    def __init__(self, context: TriggerContext, disposal: Disposal, *, decide: Callable[[WorkItem, Reply], PolicySteps]) -> None:
+    def __init__(self, context: TriggerContext, *, decide: Callable[[WorkItem, Reply], PolicySteps]) -> None:
         self._context = context
         self._declaration = context.declaration
-        self._disposal = disposal
         self._decide = decide
         self.applies = _can_be_blocked(context.declaration)
 
@@ -73,7 +72,7 @@ class RecurringKeyPolicy:
         if token is None or (reply.entry is not None and reply.entry.token == token):
             item.crashed_run = None
             return None
-        yield from self._disposal.undo_claim(item)
+        yield from undo_claim(self._context, item)
         item.reused_key = item.member
         item.id, item.source = separate_id(str(item.id), item.body_hash or readable_body_hash(item.arrival.content)), "id_reused"
         item.entry = None

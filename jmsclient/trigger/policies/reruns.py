@@ -34,7 +34,7 @@ class RerunPolicy:
             yield from self._note_unfinished_steps(item)
         elif item.decided_by == NEXT_IN_LINE and self._has_expired_in_line(item):
             self._context.log.emit("expired", item, logging.WARNING, "has expired behind a parked message, and is dead-lettered")
-            return (yield from self._disposal.dead_letter(item, "expired"))
+            return (yield from self._disposal.dead_lettering.dead_letter(item, "expired"))
         return None
 
     def has_ended_in_step(self, item: WorkItem) -> Generator[Effect, Any, bool]:
@@ -49,7 +49,7 @@ class RerunPolicy:
     def _wait_in_line(self, item: WorkItem) -> OptionalSteps:
         text = "waits in the history behind a parked message with its order key, and then runs by itself"
         self._context.log.emit_throttled("waits_in_line", item, logging.INFO, text)
-        return (yield from self._disposal.park(item, "behind"))
+        return (yield from self._disposal.parking.park(item, "behind"))
 
     def _note_unfinished_steps(self, item: WorkItem) -> Generator[Effect, Any, None]:
         if (ledger := (yield from read_ledger(item))) is not None:

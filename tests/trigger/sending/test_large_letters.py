@@ -8,7 +8,7 @@ from jmsclient import ConnectionLostError, Message, Queue, ResourceAllocationErr
 from jmsclient.history import open_history
 from jmsclient.jms.sending.apart import APART_INTERVAL
 from jmsclient.message import MessageKind, PlainContent
-from jmsclient.trigger.policies import disposal
+from jmsclient.trigger.policies import dead_lettering
 from jmsclient.trigger.state.effects import Wait
 from jmsclient.trigger.state.oversized_letters import LargeLetter
 from tests.support.frame_limit import TOO_LARGE, LimitedBackend
@@ -95,7 +95,7 @@ def test_letter_does_not_go_to_the_default_queue_when_the_network_heals(start, b
 
 def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, monkeypatch):
     delays = []
-    monkeypatch.setattr(disposal, "Wait", lambda seconds, **options: delays.append(seconds) or Wait(seconds, **options))
+    monkeypatch.setattr(dead_lettering, "Wait", lambda seconds, **options: delays.append(seconds) or Wait(seconds, **options))
     start(None)
     tick_until(lambda: backend.losses.count("own") > 6)
     assert max(delays[3:]) == APART_INTERVAL
@@ -105,9 +105,9 @@ def test_held_letter_is_retried_every_few_seconds(start, backend, tick_until, mo
 @pytest.mark.slow_except(2)
 def test_held_letter_that_the_broker_may_have_lost_is_not_given_up(start, backend, tick_until, clock, monkeypatch, case):
     if case == "non-durable source":
-        monkeypatch.setattr(disposal, "TemporaryQueue", disposal.Queue)
+        monkeypatch.setattr(dead_lettering, "TemporaryQueue", dead_lettering.Queue)
     elif case == "taken":
-        monkeypatch.setattr(disposal.WorkItem, "has_left_broker", True)
+        monkeypatch.setattr(dead_lettering.WorkItem, "has_left_broker", True)
     elif case == "full queue":
         backend.refuse_sends(ResourceAllocationError("full"))
         backend.limit = 2 * TOO_LARGE
