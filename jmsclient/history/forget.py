@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, IllegalStateError
-from jmsclient.history.commands import FORGOTTEN, Entry, Forget, State, is_forgotten
+from jmsclient.history.commands import Entry, Forget, State, is_forgotten
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.ids import SOURCES, stored_id, stored_id_from_listing
+from jmsclient.history.key_states import state_of
 from jmsclient.history.names import HistoryNames
 from jmsclient.history.suggestions import entry_command
 from jmsclient.system.shell import command_line
@@ -71,19 +72,25 @@ def counts_as_new(history: DocumentHistory, trigger: str, key: str) -> bool:
 
 def _advice(entry: Entry, command: Callable[[str], str]) -> str:
     """Describe the state of an entry that is not completed, and which command the operator should use instead."""
-    match entry.state:
-        case State.IN_DOUBT:
+    match state_of(entry):
+        case "parked":
             return f"it is In Doubt; to run it: {command('in-doubt decide --new')}"
-        case State.JOINED:
+        case "behind":
+            return f"it waits behind a parked message, and then runs by itself; see: {command('in-doubt show')}"
+        case "decided":
+            return f"it is parked until a worker applies its decision; see: {command('in-doubt show')}"
+        case "joining":
+            return f"it is a join set that waits for more messages; see: {command_line('in-doubt list --all')}"
+        case "joined":
             return f"it belongs to a join set, which is run or parked as a whole; see: {command_line('in-doubt list')}"
-        case State.PROCESSING if not entry.lease_alive:
+        case "abandoned":
             return f"its worker died while handling it; once it is redelivered and parked, run: {command('in-doubt decide --new')}"
-        case State.PROCESSING:
+        case "running":
             return f"its handler is running; see: {command('history show')}"
-        case State.RETRYING if entry.reason == FORGOTTEN:
+        case "forgotten" | "dropped":
             return "it was already forgotten; send it again to process it"
-        case State.RETRYING:
+        case "retrying":
             return "a retry is already scheduled"
-        case State.FAILED:
+        case "failed" if entry.state is State.FAILED:  # a completed entry gets here only if it has just changed
             return f"its handler failed, and it is about to be dead-lettered; see: {command('history show')}"
     return f"its entry has an unknown format or has just changed; see: {command('history show')}"

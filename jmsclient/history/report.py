@@ -19,9 +19,10 @@ from uuid import UUID
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import drops, steps
-from jmsclient.history.commands import BEHIND, DEAD_LETTERED, FORGOTTEN, LEGACY_FAILED, VERSION, Entry, State
+from jmsclient.history.commands import BEHIND, Entry, State, is_forgotten
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import stored_id_from_listing
+from jmsclient.history.key_states import DROP_MARK, DROPPED, KeyState, state_of
 from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, pages_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.step_decisions import is_trusted, read_ledgers, read_steps
@@ -32,44 +33,14 @@ from jmsclient.message.wildcards import names_several
 _LATEST_TIME = datetime(3000, 1, 1, tzinfo=UTC).timestamp()
 MAX_SEARCHED_PARKED = 5000
 """The number of a trigger's parked messages among which a report looks for other bodies under its keys."""
-DROP_MARK = " (drop)"
-"""The end of the author with which the drop of a dead letter forgets its key. Every store and release keeps it."""
 
-KeyState: TypeAlias = Literal[
-    "completed",
-    "dead-lettered",
-    "discarded",
-    "dropped",
-    "forgotten",
-    "corrected",
-    "moved",
-    "running",
-    "abandoned",
-    "retrying",
-    "failed",
-    "parked",
-    "behind",
-    "decided",
-    "joining",
-    "joined",
-    "unknown",
-    "no record",
-]
 DecisionKind: TypeAlias = Literal["new", "duplicate", "send", "step done", "step not done", "drop", "forget"]
 STEP_DECISIONS = ("step done", "step not done")
 
-_DROPPED = "dropped"
-"""The outcome that a report gives a dead-lettered entry with a record of its drop. No history stores it."""
-_STATES_BY_OUTCOME: dict[str | None, KeyState] = {
-    DEAD_LETTERED: "dead-lettered",
-    LEGACY_FAILED: "failed",
-    "given_up": "discarded",
-    "delivery_limit": "discarded",
-    "corrected": "corrected",
-    _DROPPED: "dropped",
-    "moved_to_key": "moved",
-}
+_RESEND_NOTE = "The key is forgotten, so a resend runs."
 _NOTES: dict[KeyState, str] = {
+    "dropped": _RESEND_NOTE,
+    "forgotten": _RESEND_NOTE,
     "corrected": "A later message with another body has taken over the key. Its own report is under KEY#HASH, as in the log.",
     "moved": "The message had no key, and was requeued. Its report is under the key that it has got since.",
     "joined": "The message runs with its join set, whose report is under the activation id.",
@@ -141,7 +112,7 @@ class KeyReport:
     lost_at: datetime | None = None
     """The time at which that loss was noticed, if it is known."""
     note: str | None = None
-    """A sentence on what this report cannot tell. A key without a record always has one."""
+    """A sentence on what a resend does, or on what this report cannot tell. A key without a record always has one."""
     others: tuple[KeyReport, ...] = ()
     """Older entries of the key, as after a change of `id_from`, and parked messages that have the key but another body."""
 
@@ -234,7 +205,7 @@ class Reporter:
             id=found.id,
             source=found.source,
             outcome=entry.outcome,
-            reason=None if state in ("dropped", "forgotten") and entry.reason == FORGOTTEN else entry.reason,
+            reason=None if is_forgotten(entry) else entry.reason,
             attempts=entry.attempt,
             started_at=None if entry.compact or not entry.attempt else _instant(now - entry.started),
             updated_at=_instant(now - entry.updated),
@@ -295,18 +266,19 @@ def _with_bodies(report: KeyReport, bodies: list[KeyReport]) -> KeyReport:
 
 
 def _is_letter_in_doubt(entry: Entry) -> bool:
-    return entry.outcome == DEAD_LETTERED and (entry.reason or "").startswith(IN_DOUBT)
+    return state_of(entry) == "dead-lettered" and (entry.reason or "").startswith(IN_DOUBT)
 
 
 def _as_dropped(found: FoundEntry, record: Entry) -> FoundEntry:
     by = (record.value or b"").decode(errors="replace") + DROP_MARK
-    return found._replace(entry=replace(found.entry, outcome=_DROPPED, decision="new", decided_by=by, decided=record.updated))
+    return found._replace(entry=replace(found.entry, outcome=DROPPED, decision="new", decided_by=by, decided=record.updated))
 
 
 def _note(state: KeyState, entry: Entry) -> str | None:
     if state == "retrying" and not entry.lease_alive:
         return _RETURNED_NOTE
-    return _KEPT_KEY_NOTE if entry.outcome == _DROPPED else _NOTES.get(state)
+    has_kept_key = state == "dropped" and not is_forgotten(entry)
+    return _KEPT_KEY_NOTE if has_kept_key else _NOTES.get(state)
 
 
 def _reads_several_queues(sources: str | None) -> bool:
@@ -323,34 +295,6 @@ def _ledger_key(history: HistoryStore, trigger: str, found: FoundEntry) -> str |
         parked = history.find_parked(found.id, trigger, source=found.source) if found.entry.state is State.IN_DOUBT else []
         return steps.parked_ledger_key(parked[0]) if parked else None
     return key
-
-
-def state_of(entry: Entry) -> KeyState:
-    """Name an entry's state as the manual does."""
-    if entry.version != VERSION:
-        return "unknown"
-    match entry.state:
-        case State.COMPLETED if (entry.decision, entry.reason) == ("duplicate", "failed"):
-            return "discarded"
-        case State.COMPLETED:
-            return _STATES_BY_OUTCOME.get(entry.outcome, "completed")
-        case State.PROCESSING:
-            return "running" if entry.lease_alive else "abandoned"
-        case State.RETRYING if entry.reason == FORGOTTEN:
-            return "dropped" if (entry.decided_by or "").endswith(DROP_MARK) else "forgotten"
-        case State.RETRYING:
-            return "retrying"
-        case State.FAILED:
-            return "failed"
-        case State.IN_DOUBT if entry.decision == "join":
-            return "joining"
-        case State.IN_DOUBT if entry.decision is not None:
-            return "decided"
-        case State.IN_DOUBT:
-            return "behind" if entry.reason == BEHIND else "parked"
-        case State.JOINED:
-            return "joined"
-    return "unknown"
 
 
 def _decision(entry: Entry, now: float) -> ReportedDecision | None:

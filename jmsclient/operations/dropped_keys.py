@@ -15,8 +15,8 @@ from jmsclient.history import drops
 from jmsclient.history.commands import Command, Forget
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.forget import forgotten_ttl
+from jmsclient.history.key_states import DROP_MARK
 from jmsclient.history.names import HistoryNames
-from jmsclient.history.report import DROP_MARK
 from jmsclient.message import Message
 from jmsclient.operations.dead_letters import record_of
 from jmsclient.trigger.sending.dead_letters import dead_letter_id

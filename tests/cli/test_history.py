@@ -132,6 +132,11 @@ def _complete_and_forget(store: DocumentHistory) -> None:
     forget(store, "orders", "1", "ada")
 
 
+def _park_and_decide(store: DocumentHistory) -> None:
+    store.park("orders", "1", token="a", envelope=b"", reason="failed")
+    store.decide("orders", "1", "duplicate", "ada")
+
+
 def _release_to(to: State) -> Callable[[DocumentHistory], None]:
     def make(store: DocumentHistory) -> None:
         store.claim("orders", "1", token="a")
@@ -151,13 +156,15 @@ def _release_to(to: State) -> Callable[[DocumentHistory], None]:
             lambda store: store.park("orders", "1", token="a", envelope=b"", reason="failed"),
             "jmsclient in-doubt decide --new 1 --trigger orders",
         ),
+        (lambda store: store.park("orders", "1", token="a", envelope=b"", reason="behind"), "and then runs by itself"),
+        (_park_and_decide, "until a worker applies its decision"),
         (_complete_as_joined, "it belongs to a join set"),
         (_release_to(State.RETRYING), "a retry is already scheduled"),
         (_complete_and_forget, "it was already forgotten"),
         (_release_to(State.FAILED), "about to be dead-lettered"),
         (_complete_with_two_sources, "2 id sources"),
     ],
-    ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "forgotten", "failed", "twice"],
+    ids=["unknown", "running", "abandoned", "parked", "behind", "decided", "joined", "retrying", "forgotten", "failed", "twice"],
 )
 def test_forget_refuses_entries_that_are_not_completed(
     prepare: Callable[[DocumentHistory], object], expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

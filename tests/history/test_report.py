@@ -11,7 +11,7 @@ from jmsclient import ConfigurationError, Delivery, HistoryUnavailableError, NoE
 from jmsclient.history import DocumentHistory, Entry, Forget, State, open_history
 from jmsclient.history.ids import stored_id
 from jmsclient.history.memory import MemoryHistory
-from jmsclient.history.report import state_of, step_decision
+from jmsclient.history.report import step_decision
 from jmsclient.history.steps import Ledger, Step, StoredStep
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord
 from jmsclient.operations.dropped_keys import forget_keys
@@ -167,11 +167,6 @@ def test_join_set_comes_before_a_member_with_the_same_id():
         complete(history, "7", source="activation", outcome="dead_lettered")
         complete(history, "7", source="uuid", outcome="joined")
         assert states(history, "orders", [7]) == ["dead-lettered"]
-
-
-def test_failed_message_that_a_person_completes_is_discarded():
-    assert state_of(Entry(state=State.COMPLETED, outcome="done", decision="duplicate", reason="failed")) == "discarded"
-    assert state_of(Entry(state=State.COMPLETED, outcome="done", decision="duplicate", reason="abandoned")) == "completed"
 
 
 def test_join_set_and_message_without_a_run_claim_no_decision_or_start(monkeypatch):

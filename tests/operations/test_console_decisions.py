@@ -10,6 +10,7 @@ from jmsclient.trigger.state.doubt_notes import DoubtNote, with_note
 from jmsclient.trigger.state.work_item import separate_id
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import HOSTILE, Shop
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(400), pytest.mark.rule("TR-34")]
 WAIT = "cannot arrive any more"
@@ -72,6 +73,12 @@ def test_dead_letter_of_an_unknown_outcome_says_to_wait(doubting_handler, open_s
     assert (WAIT in group["explanation"], HOSTILE in group["text"]) == (True, True)
 
 
+def give_up_parked(history, *key):
+    history.park(*key, source="key", token="a", envelope=copy(), reason="failed")
+    history.decide(*key, "duplicate", "ada", source="key")
+    wait_until(lambda: history.lookup(*key, source="key").outcome)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("outcome", "record"),
@@ -80,6 +87,8 @@ def test_dead_letter_of_an_unknown_outcome_says_to_wait(doubting_handler, open_s
         ("dead_lettered", lambda history, *key: history.complete(*key, source="key", token="a", outcome="dead_lettered")),
         ("discarded", lambda history, *key: history.complete(*key, source="key", token="a", outcome="given_up")),
         ("parked", lambda history, *key: history.park(*key, source="key", token="a", envelope=copy(), reason="timeout")),
+        ("discarded", give_up_parked),
+        ("unknown", lambda history, *key: history.complete(*key, source="key", token="a", outcome="moved_to_key")),
         ("running", lambda history, *key: history.claim(*key, source="key", lease=600.0)),
         ("interrupted", lambda history, *key: history.claim(*key, source="key", lease=0.0)),
         ("unknown", lambda *_: None),

@@ -1,10 +1,12 @@
 """The console shows how a message has ended, also if no trigger has completed it."""
 
 from importlib.resources import files
+from typing import get_args
 
 import pytest
 
-from jmsclient.operations.console.timeline import state_of
+from jmsclient.history.key_states import KeyState
+from jmsclient.operations.console.timeline import SENTENCES, state_of, timeline_of
 from jmsclient.operations.trace import TraceStep
 
 WORDS = files("jmsclient.web").joinpath("page/words.js").read_text("utf-8")
@@ -54,6 +56,16 @@ def test_state_follows_the_steps(events, state):
     ]
     assert state_of(steps) == state
     assert f"\t{state}: [" in WORDS
+
+
+def test_timeline_has_a_sentence_for_each_state_of_a_key():
+    assert {state for state in get_args(KeyState) if f"is {state}" not in SENTENCES} == {"no record", "unknown"}
+
+
+def test_journal_does_not_hide_that_a_person_has_given_a_message_up():
+    completed = TraceStep(time=1, source="journal", event="completed", details={"outcome": "decided: duplicate"})
+    discarded = TraceStep(time=2, source="history", event="is discarded", details=completed.details)
+    assert timeline_of([completed, discarded])[-1]["text"].startswith("Ended without success")
 
 
 @pytest.mark.parametrize("state", ["discarded", "expired"])

@@ -80,6 +80,15 @@ def test_page_asks_again_before_it_retries_letters_in_doubt(shop, visit):
     assert letters(shop) == ["bug"]
 
 
+def test_console_says_that_a_resend_runs_only_if_the_drop_has_forgotten_the_key(shop):
+    shop.act("drop", *keys(shop).values())
+    promises = {}
+    for key in ("late-1", "bug"):
+        [found] = shop.get("find", q=key)["items"]
+        promises[key] = "a resend runs" in " ".join([*(step["text"] for step in found["steps"]), *found["gaps"]])
+    assert promises == {"late-1": False, "bug": True}
+
+
 @pytest.mark.parametrize(
     "drop",
     [
@@ -94,7 +103,8 @@ def test_resend_runs_after_a_drop_unless_the_letter_was_in_doubt(shop, drop):
     assert letters(shop) == []
     in_doubt, failed = shop.history.report("book", ["late-1", "bug"])
     assert [(each.state, each.decision.kind) for each in (in_doubt, failed)] == [("dropped", "drop")] * 2
-    assert (in_doubt.decision.by, "a resend does not run" in in_doubt.note, failed.note) == (failed.decision.by, True, None)
+    assert (in_doubt.decision.by, "a resend does not run" in in_doubt.note) == (failed.decision.by, True)
+    assert "a resend runs" in failed.note
     shop.send("late-1", late=True)
     shop.send("bug", fails="value")
     wait_until(lambda: shop.booked)

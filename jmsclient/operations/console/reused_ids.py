@@ -4,28 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jmsclient.history.commands import DEAD_LETTERED, LEGACY_FAILED, Entry, State, is_forgotten
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.key_states import PARKED_STATES, KeyState, state_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.message import Message
 from jmsclient.operations.browse import properties_of
 from jmsclient.operations.console.text import Json
-from jmsclient.trigger.decision import CORRECTED, FAILURE_OUTCOMES
 
 _SOURCES = ("key", "uuid", "JMSMessageID")
 """The sources of an id, in the order in which a trigger prefers them. The second message does not record its source."""
-_SENTENCES = {
-    "completed": "The first message with this id was completed.",
-    "dead_lettered": "The first message with this id was dead-lettered.",
-    "corrected": "A correction has replaced the first message with this id, which may be this one.",
-    "discarded": "The first message with this id was given up, and has no dead letter.",
-    "parked": "The first message with this id is parked.",
-    "running": "The first message with this id is still running, or waits for another attempt.",
-    "interrupted": "The first message with this id was interrupted, and may be partly processed.",
-    "joined": "The first message with this id has joined its set.",
-    "unknown": "The outcome of the first message with this id is not known.",
+_FIRST = "The first message with this id"
+_PARKED = ("parked", f"{_FIRST} is parked.")
+_RUNNING = ("running", f"{_FIRST} is still running, or waits for another attempt.")
+_OUTCOMES: dict[KeyState, tuple[str, str]] = {
+    "completed": ("completed", f"{_FIRST} was completed."),
+    "dead-lettered": ("dead_lettered", f"{_FIRST} was dead-lettered."),
+    "failed": ("dead_lettered", f"{_FIRST} has failed, and may be a dead letter."),
+    "corrected": ("corrected", "A correction has replaced the first message with this id, which may be this one."),
+    "discarded": ("discarded", f"{_FIRST} was given up, and has no dead letter."),
+    "abandoned": ("interrupted", f"{_FIRST} was interrupted, and may be partly processed."),
+    "joined": ("joined", f"{_FIRST} has joined its set."),
+    **dict.fromkeys(PARKED_STATES, _PARKED),
+    "joining": _PARKED,
+    "running": _RUNNING,
+    "retrying": _RUNNING,
 }
-_UNFINISHED = {State.FAILED: "dead_lettered", State.IN_DOUBT: "parked", State.RETRYING: "running", State.JOINED: "joined"}
+"""The value of `first_message` and its sentence, by the state in the key's report."""
+_UNKNOWN = ("unknown", "The outcome of the first message with this id is not known.")
 
 
 def reused_id(parked: ParkedMessage, message: Message | None) -> str:
@@ -40,19 +45,5 @@ def with_first_message(row: Json, histories: Iterable[DocumentHistory], trigger:
     """Add the first message's outcome to the second message's row. Raises HistoryUnavailableError."""
     keys = [(id_, source) for source in _SOURCES]
     entries = (entry for history in histories for entry in history.lookup_many(trigger, keys) if entry is not None)
-    outcome = _outcome_of(next(entries, None))
-    return row | {"first_message": outcome, "text": f"{row['text']} {_SENTENCES[outcome]}"}
-
-
-def _outcome_of(entry: Entry | None) -> str:
-    if entry is None or is_forgotten(entry):
-        return "unknown"
-    if entry.state is State.PROCESSING:
-        return "running" if entry.lease_alive else "interrupted"
-    if entry.state is not State.COMPLETED:
-        return _UNFINISHED.get(entry.state, "unknown")
-    if entry.outcome in (DEAD_LETTERED, LEGACY_FAILED):
-        return "dead_lettered"
-    if entry.outcome == CORRECTED:
-        return "corrected"
-    return "discarded" if entry.outcome in FAILURE_OUTCOMES else "completed"
+    outcome, sentence = _OUTCOMES.get(state_of(next(entries, None)), _UNKNOWN)
+    return row | {"first_message": outcome, "text": f"{row['text']} {sentence}"}

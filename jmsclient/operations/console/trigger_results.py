@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
+from jmsclient.history.key_states import PARKED_STATES
 from jmsclient.message import Message
 from jmsclient.operations.console.text import Json
 from jmsclient.operations.console.timeline import state_of
 from jmsclient.operations.trace import Trace, TraceStep
 
 _SETTLED: dict[str, str] = {state: state for state in ("completed", "corrected", "moved", "joined")}
-_SETTLED |= dict.fromkeys(("parked", "behind", "decided"), "parked")
+_SETTLED |= dict.fromkeys(PARKED_STATES, "parked")
 """The reported states that no other evidence changes, with the console's names for them."""
 _UNSUCCESSFUL = {state: state for state in ("failed", "discarded", "dropped", "forgotten")} | {"dead-lettered": "failed"}
 """The reported states that last until an operator acts on the dead letter, or a copy waits for the trigger again."""
