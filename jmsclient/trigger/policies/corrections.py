@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from jmsclient.history.commands import DEAD_LETTERED, Claim, Complete
-from jmsclient.trigger.decision import CORRECTED
+from jmsclient.history.commands import Claim, Complete
+from jmsclient.history.key_states import CORRECTED, state_of
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.policies.recurring_keys import has_left_key
 from jmsclient.trigger.state.effects import Exchange, ReadEntries, Step
@@ -25,7 +25,7 @@ def take_over_key(declaration: Declaration, item: WorkItem) -> Step:
     if source == "JMSMessageID":  # a sender that reuses a message id sends another message, and no correction
         return
     [entry] = yield ReadEntries([item.reused_key])
-    if entry is not None and entry.outcome != DEAD_LETTERED:  # an expired entry may have left a dead letter too
+    if state_of(entry) not in ("dead-lettered", "no record"):  # an expired entry may have left a dead letter too
         return
     if source == "key" and (yield from has_left_key(item, id_)):
         return

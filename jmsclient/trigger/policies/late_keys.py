@@ -10,20 +10,19 @@ import logging
 from collections.abc import Callable
 
 from jmsclient.errors import IllegalStateError, MessageFormatError
-from jmsclient.history.commands import Claim, Decide, Entry, Park, Reply, State
+from jmsclient.history.commands import Claim, Decide, Entry, Park, Reply
+from jmsclient.history.key_states import MOVED, state_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.message import Content
 from jmsclient.message.dead_letter import DeadLetterRecord
 from jmsclient.message.unreadable import readable
-from jmsclient.trigger.decision import PUT_BACK, has_failed
+from jmsclient.trigger.decision import PUT_BACK
 from jmsclient.trigger.declaration.joins import SET_SOURCE
 from jmsclient.trigger.policies.duplicates import DuplicatePolicy
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Exchange, MarkCompleted, PolicySteps, QueryHistory
 from jmsclient.trigger.state.work_item import WorkItem
 
-MOVED = "moved_to_key"
-"""The outcome of the entry that a message has left for the entry of its key."""
 _KEYED_SOURCES = ("key", "id_reused", SET_SOURCE)
 
 
@@ -63,7 +62,7 @@ def move_to_key(
 
 def _key_is_taken(context: TriggerContext, policy: DuplicatePolicy, item: WorkItem, key: str, entry: Entry | None) -> PolicySteps:
     """Complete the message if its resend has succeeded. Otherwise dead-letter it again, because the resend's outcome is open."""
-    if entry is None or entry.state is not State.COMPLETED or has_failed(entry):
+    if state_of(entry) != "completed":
         text = f"another message with its key {key!r} is running, parked or dead-lettered; settle that one first"
         return (yield from policy.failure_policy.no_key(item, IllegalStateError(text)))
     context.counters.duplicate += 1
