@@ -48,12 +48,13 @@ def hold(shipping, *parcels):
 
 
 def calls_at_once(shipping, expected):
-    """Return the number of calls that four further messages lead to."""
-    before, end = len(shipping.calls), hold(shipping, "k1", "l1", "m1", "n1")
+    """Return the number of simultaneous calls that four further messages lead to."""
+    parcels = ("k1", "l1", "m1", "n1")
+    before, end = len(shipping.calls), hold(shipping, *parcels)
     shipping.until(lambda: len(shipping.calls) >= before + expected)
     if expected < 4:
         end.wait(0.1)
-    count = len(shipping.calls) - before
+    count = len(shipping.calls) - before - sum(parcel in shipping.effects for parcel in parcels)  # a held call ends at last
     end.set()
     return count
 
@@ -108,6 +109,19 @@ def test_other_failures_start_no_trial(shipping, error):
         shipping.trigger.resume(MONITOR)
         shipping.until(lambda: not is_suspended(shipping))
         assert not shipping.trigger._lane_group.trial.is_on
+
+
+def test_unknown_outcome_before_a_success_starts_no_trial_for_later_failures(shipping):
+    with shipping.worker(**BREAKER):
+        shipping.script["a1"] = [TimeoutError("no answer")]
+        shipping.send("a1")
+        shipping.until(lambda: shipping.parked() and not shipping.trigger.active_messages)
+        shipping.send("b1")
+        shipping.until(lambda: len(shipping.calls) == 2 and not shipping.trigger.active_messages)
+        fail_twice(shipping, NoEffectError)
+        shipping.trigger.resume(MONITOR)
+        assert not shipping.trigger._lane_group.trial.is_on
+        assert calls_at_once(shipping, 4) == 4
 
 
 def test_message_that_awaits_its_retry_leaves_the_place_and_waits_for_it(shipping, events):
