@@ -3,26 +3,30 @@
 import json
 import queue
 import sqlite3
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
 import fakeredis
 import pytest
 
-from jmsclient import Worker, connect
+from jmsclient import Delivery, Worker, connect
 from jmsclient.cli.main import main
 from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import open_history
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.store import SqlHistory
+from jmsclient.history.steps import REPEAT_WARNING
 from jmsclient.message import envelope
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
+from jmsclient.trigger.steps.rules import OTHER_BODY
 from jmsclient.worker.status import ProcessStatus, TriggerStatus
 from jmsclient_amqp.products.measurements import read_measurements
 from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
 from tests.support.environment import needs_lua
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("version", [1, 2, 3, 4])
@@ -83,6 +87,63 @@ def test_released_redis_history_is_readable(unpack):
         client.execute_command(command, *[argument.encode("latin-1") for argument in arguments])
     with RedisHistory(client) as history:
         check_history(history)
+
+
+@pytest.fixture
+def steps_history(unpack):
+    """Yield the history of a killed worker of 0.18.0, a minute after the kill."""
+    unpack("steps")
+    ((killed_at,),) = query("history.db", "SELECT max(posted_at) FROM jmsclient_notices")
+    ((boot_id, boot_offset),) = query("history.db", "SELECT boot_id, clock_offset FROM boot")
+    offset = killed_at + 60 - time.monotonic()
+    clock = SimpleNamespace(boot_id=boot_id, now=lambda: clock.wall() - boot_offset, wall=lambda: time.monotonic() + offset)
+    with SqliteHistory("history.db", clock=clock) as history:
+        yield history
+
+
+@pytest.mark.rule("TR-87")
+def test_released_ledgers_are_readable(steps_history):
+    expected = {
+        "done": ["done"] * 3,
+        "retrying": ["done"],
+        "timeout": ["done", "unfinished"],
+        "killed": ["done", "unfinished"],
+        "continued": ["done"] * 40,
+        "other-body": ["unfinished"] * 40,
+    }
+    assert {order: [step.state for step in steps_history.steps("orders", order)] for order in expected} == expected
+    assert {step.note for step in steps_history.steps("orders", "other-body")} == {OTHER_BODY + REPEAT_WARNING}
+
+
+@pytest.mark.rule("TR-87")
+@pytest.mark.slow  # waits for the worker to poll for decisions
+def test_worker_finishes_the_messages_of_a_released_history(steps_history):
+    history, worker, calls, results = steps_history, Worker("embedded:steps", history=steps_history), [], {}
+
+    @worker.trigger("orders", name="orders")
+    def book(order: str, delivery: Delivery):
+        steps = [f"ship-{number}" for number in range(41)] if order == "continued" else ["reserve", "charge", "ship"]
+        results[order], *_ = [delivery.once(step, lambda step=step: calls.append(f"{step} {order}")) for step in steps]
+
+    @worker.join(["left", "right"], "and", lambda message: "pair", name="pairs")
+    def pair(bodies: list[str]):
+        results["pair"] = bodies
+
+    def parked():
+        return {message.id: message.reason for message in history.in_doubt("orders")}
+
+    with worker, connect("embedded:steps") as broker:
+        broker.send("right", "other", properties={"uuid": "other"})
+        for order in ("done", "retrying", "killed"):
+            broker.send("orders", order, properties={"uuid": order})
+        wait_until(lambda: parked() == dict.fromkeys(["timeout", "killed", "continued", "other-body"], "step"), message=parked)
+        for order in ("timeout", "killed"):
+            history.decide_step("orders", order, done=True, by="on call", result=None)
+        history.decide("orders", "continued", "new", "on call")
+        wait_until(lambda: len(results) == 5, message=lambda: (results, parked()))
+    assert sorted(calls) == ["charge retrying", "ship killed", "ship retrying", "ship timeout", "ship-40 continued"]
+    stored_results = dict.fromkeys(["retrying", "timeout", "killed"], "reserve by the writer")
+    assert results == stored_results | {"continued": None, "pair": ["half", "other"]}
 
 
 def test_released_heartbeat_format_is_readable(unpack):
