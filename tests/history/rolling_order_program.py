@@ -1,6 +1,6 @@
 """A child process for test_rolling_update.py. It runs an ordered trigger with three steps, until its input ends.
 
-The program also runs against the previous release. Its arguments are the broker's URL, the history's URL and the namespace.
+It also runs against the previous release. Its arguments are the broker's URL, the history's URL, the namespace and the selector.
 It prints each effect as `STEP BODY`. A message's property `fault` makes the step `charge` hang or time out after its effect.
 """
 
@@ -12,7 +12,7 @@ import jmsclient
 from jmsclient import Delivery, Worker
 from jmsclient.history import open_history
 
-broker, url, namespace = sys.argv[1:]
+broker, url, namespace, selector = sys.argv[1:]
 
 
 def report(line):
@@ -35,7 +35,8 @@ def handle(order: str, delivery: Delivery) -> None:
 
 with open_history(url, namespace=namespace) as history:
     worker = Worker(broker, history=history)
-    worker.trigger("orders", name="orders", order_by="properties.customer", concurrency=4, in_doubt="run", lease=4.0)(handle)
+    settings = {"order_by": "properties.customer", "concurrency": 4, "in_doubt": "run", "lease": 4.0}
+    worker.trigger("orders", name="orders", selector=selector or None, **settings)(handle)
     with worker:
         report(f"started from {Path(jmsclient.__file__).parents[1]}")
         sys.stdin.read()

@@ -1,6 +1,6 @@
 """Runs one order of 40 steps on whichever release is imported, and prints its calls and its outcome.
 
-The arguments are the history's URL, its namespace, the message's body, and the step that times out.
+The arguments are the history's URL, its namespace, and the step that times out.
 """
 
 import sys
@@ -9,7 +9,7 @@ import time
 from jmsclient import Delivery, Message, Worker, connect
 from jmsclient.history import open_history
 
-url, namespace, body, failing = sys.argv[1:]
+url, namespace, failing = sys.argv[1:]
 
 
 def ship(name):
@@ -25,7 +25,7 @@ def handle(order: str, delivery: Delivery) -> None:
 
 with open_history(url, namespace=namespace) as history, connect("embedded:steps") as broker:
     if history.lookup("orders", "17", source="uuid") is None:
-        broker.create_session().create_producer("orders").send(Message(body, properties={"uuid": "17"}))
+        broker.create_session().create_producer("orders").send(Message("order", properties={"uuid": "17"}))
     worker = Worker("embedded:steps", history=history)
     worker.trigger("orders", name="orders")(handle)
     with worker:

@@ -2,6 +2,7 @@
 
 `versions/` holds archives of the sources that a worker on an embedded broker imports, named after their commits, which a clone
 may lack. Replace that of the previous release at each release. The oldest only writes entries for this version to continue.
+`tests/scenarios/formats/` has data that the releases between them stored.
 """
 
 from __future__ import annotations
@@ -18,19 +19,18 @@ from uuid import uuid4
 import pytest
 
 from jmsclient import Connection, connect
-from jmsclient.history import DocumentHistory, open_history, step_pages
-from jmsclient.history.steps import REPEAT_WARNING, Ledger, StoredStep
-from jmsclient.trigger.steps.rules import OTHER_BODY
+from jmsclient.history import DocumentHistory, open_history
 from tests.support.waiting import TIMEOUT, wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-COMMITS = {"oldest": "3952ea5", "previous": "8677fca9"}
+COMMITS = {"oldest": "3952ea5", "previous": "d92e3027"}
 
 # The oldest release does not support MySQL.
 pytestmark = pytest.mark.parametrize(
     "shared_url", ["sqlite", *(pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql"))], indirect=True
 )
+both_directions = pytest.mark.parametrize(("first", "second"), [("previous", "this"), ("this", "previous")])
 
 
 class WorkerProcess:
@@ -134,37 +134,24 @@ def test_worker_continues_from_entries_of_another_version(
     assert not [line for line in second_worker.output if line.startswith("run done")]
 
 
-def run_order(sources: list[Path], url: str, namespace: str, body: str = "first", failing: str = "") -> list[str]:
+def run_order(sources: list[Path], url: str, namespace: str, failing: str = "") -> list[str]:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sources))}
-    command = [sys.executable, str(HERE / "rolling_steps_program.py"), url, namespace, body, failing]
+    command = [sys.executable, str(HERE / "rolling_steps_program.py"), url, namespace, failing]
     return subprocess.check_output(command, text=True, env=environment, timeout=TIMEOUT).splitlines()
 
 
 @pytest.mark.slow
 @pytest.mark.rule("TR-87")
-def test_previous_release_parks_a_message_with_a_continued_ledger(versions: dict[str, list[Path]], shared_url: str) -> None:
+@both_directions
+def test_worker_resumes_the_continued_ledger_of_another_version(
+    versions: dict[str, list[Path]], shared_url: str, first: str, second: str
+) -> None:
     namespace, names = uuid4().hex, [f"ship-{number}" for number in range(40)]
     with open_history(shared_url, namespace=namespace) as history:
         history.trust()
-        assert run_order(versions["this"], shared_url, namespace, failing="ship-35") == [*names[:36], "parked as step"]
+        assert run_order(versions[first], shared_url, namespace, failing="ship-35") == [*names[:36], "parked as step"]
         history.decide_step("orders", "17", done=False, by="on call")
-        assert run_order(versions["previous"], shared_url, namespace) == ["parked as step"]
-        assert [step.state for step in history.steps("orders", "17")] == ["done"] * 35 + ["not_done"]
-        history.decide("orders", "17", "new", "on call")
-        assert run_order(versions["this"], shared_url, namespace) == [*names[35:], "done"]
-
-
-@pytest.mark.slow
-@pytest.mark.rule("TR-87")
-def test_continued_ledger_keeps_the_previous_releases_doubt_about_a_body(versions: dict[str, list[Path]], shared_url: str) -> None:
-    namespace = uuid4().hex
-    with open_history(shared_url, namespace=namespace) as history:
-        history.trust()
-        recorded = Ledger(steps={f"ship-{number}": StoredStep("done", 1.0) for number in range(40)}, body="another")
-        step_pages.run(step_pages.store(recorded, "orders", "17", ttl=3600.0, caution=0.0), history.exchange)
-        assert run_order(versions["previous"], shared_url, namespace) == ["parked as step"]
-        assert {step.note for step in history.steps("orders", "17")} == {OTHER_BODY + REPEAT_WARNING}
-        assert len(history.steps("orders", "17")) == 40
+        assert run_order(versions[second], shared_url, namespace) == [*names[35:], "done"]
 
 
 class Replicas:
@@ -177,9 +164,9 @@ class Replicas:
         self._broker = broker
         self._urls = urls
 
-    def start(self, version: str) -> WorkerProcess:
+    def start(self, version: str, selector: str = "") -> WorkerProcess:
         sources = self._versions[version]
-        worker = WorkerProcess(sources, "rolling_order_program.py", *self._urls, self.history.namespace)
+        worker = WorkerProcess(sources, "rolling_order_program.py", *self._urls, self.history.namespace, selector)
         self.workers.append(worker)
         worker.wait_for_lines(f"started from {sources[0]}")
         return worker
@@ -221,9 +208,6 @@ def replicas(versions: dict[str, list[Path]], shared_url: str, tmp_path: Path) -
             worker.kill()
 
 
-both_directions = pytest.mark.parametrize(("first", "second"), [("previous", "this"), ("this", "previous")])
-
-
 @pytest.mark.slow
 @pytest.mark.rule("TR-87")
 @both_directions
@@ -245,13 +229,16 @@ def test_step_that_a_kill_left_unfinished_is_not_repeated_by_another_version(rep
 
 @pytest.mark.slow
 @both_directions
-def test_versions_elect_one_replica_and_keep_the_order(replicas: Replicas, first: str, second: str) -> None:
+@pytest.mark.parametrize("selectors", [("", ""), ("customer<>'z'", "customer <> 'z'")], ids=["one lease", "announced lease"])
+def test_versions_elect_one_replica_and_keep_the_order(
+    replicas: Replicas, first: str, second: str, selectors: tuple[str, str]
+) -> None:
     orders = {customer: [f"{customer}{number}" for number in range(60)] for customer in "ab"}
     interleaved = [order for pair in zip(*orders.values(), strict=True) for order in pair]
-    active = replicas.start(first)
+    active = replicas.start(first, selectors[0])
     replicas.send(*interleaved[:2])
     active.wait_for_lines("ship a0", "ship b0")
-    standby = replicas.start(second)
+    standby = replicas.start(second, selectors[1])
     replicas.send(*interleaved[2:20])
     active.wait_for_lines("ship a9", "ship b9")
     assert standby.output[1:] == []
@@ -268,43 +255,20 @@ def test_versions_elect_one_replica_and_keep_the_order(replicas: Replicas, first
 
 @pytest.mark.slow
 @pytest.mark.rule("TR-88")
-def test_order_behind_a_parked_step_holds_once_the_previous_release_has_stopped(replicas: Replicas) -> None:
-    old = replicas.start("previous")
-    replicas.send("a1", fault="timeout")
-    replicas.send("a2")
-    old.wait_for_lines("ship a2")
-    new = replicas.start("this")
-    old.stop()
-
-    replicas.send("b1", fault="timeout")
-    replicas.send("b2", "b3", "c1")
-    new.wait_for_lines("ship c1")
-    replicas.wait_until_parked(a1="step", b1="step", b2="behind", b3="behind")
-    replicas.decide_charged("a1")
-    replicas.decide_charged("b1")
-    new.wait_for_lines("ship a1", "ship b3")
-    replicas.wait_until_parked()
-    new.stop()
-    assert replicas.effects("a") == ["reserve a1", "charge a1", *effects_of("a2"), "ship a1"]
-    assert replicas.effects("b") == effects_of("b1", "b2", "b3")
-
-
-@pytest.mark.slow
-@pytest.mark.rule("TR-88")
-def test_previous_release_overtakes_followers_but_loses_and_repeats_none(replicas: Replicas) -> None:
-    new = replicas.start("this")
+@both_directions
+def test_order_behind_a_parked_step_holds_across_versions(replicas: Replicas, first: str, second: str) -> None:
+    active = replicas.start(first)
     replicas.send("a1", fault="timeout")
     replicas.send("a2")
     replicas.wait_until_parked(a1="step", a2="behind")
-    old = replicas.start("previous")
-    new.stop()
-    replicas.send("a1", "a2", "a3")  # the first two are resends
-    old.wait_for_lines("ship a3")
-    new = replicas.start("this")
-    old.stop()
+    successor = replicas.start(second)
+    active.stop()
 
+    replicas.send("a1", "a2", "a3", "b1")  # the first two are resends
+    successor.wait_for_lines("ship b1")
+    replicas.wait_until_parked(a1="step", a2="behind", a3="behind")
     replicas.decide_charged("a1")
-    new.wait_for_lines("ship a2")
+    successor.wait_for_lines("ship a3")
     replicas.wait_until_parked()
-    new.stop()
-    assert replicas.effects("a") == ["reserve a1", "charge a1", *effects_of("a3"), "ship a1", *effects_of("a2")]
+    successor.stop()
+    assert replicas.effects("a") == effects_of("a1", "a2", "a3")
