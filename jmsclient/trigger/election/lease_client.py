@@ -28,7 +28,7 @@ class LeaseClient:
     def __init__(self, search: LeaseSearch, owner: str, calls: LeaseCalls, clock: Clock) -> None:
         self.search = search
         self.heeds_groups = False
-        """Whether the broker keeps groups. Otherwise `has_groups` is ignored, because 0.18.0 also sets it on Classic."""
+        """Whether the broker keeps groups. Otherwise `has_groups` is ignored, because a lease that 0.18.0 stored may have it."""
         self.outage: Standstill | None = None
         """The period for which calls have failed."""
         self._owner = owner
@@ -150,10 +150,8 @@ class LeaseClient:
     def _store(self, id: str, stored: StoredLease | None) -> None:  # noqa: A002
         if stored is None:
             self._stored.pop(id, None)
-        elif stored.lease.servers:
+        else:
             self._stored[id] = stored
-        else:  # a worker of 0.18.0 holds only its own lease, and does not name its servers
-            self._stored[id] = stored._replace(lease=replace(stored.lease, servers=sorted(self._servers_by_id[id])))
 
     def _deciding_id(self) -> str | None:
         local = {

@@ -10,8 +10,7 @@ from jmsclient.errors import InvalidSelectorError
 from jmsclient.history.replica_leases import lease_id
 from jmsclient.selector.printing import canonical_selector
 
-LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
-_LOOPBACK = re.compile(f"^({'|'.join(map(re.escape, LOOPBACK_HOSTS))})(?=:)")
+_LOOPBACK = re.compile(r"^(127\.0\.0\.1|\[::1\])(?=:)")
 
 
 class LeaseScope(NamedTuple):
@@ -35,7 +34,7 @@ class LeaseScope(NamedTuple):
     @property
     def server_hashes(self) -> frozenset[str]:
         """A short hash of each server, which is the same for all names of the loopback interface."""
-        return frozenset(lease_id(self.process, with_loopback_host(server, "localhost"))[:12] for server in self.servers)
+        return frozenset(lease_id(self.process, _LOOPBACK.sub("localhost", server))[:12] for server in self.servers)
 
     def has_source_of(self, other: LeaseScope) -> bool:
         """Return whether both consume a queue or subscription of the same name, on brokers of the same name that both can reach."""
@@ -55,11 +54,6 @@ class LeaseScope(NamedTuple):
 
 def _virtual_hosts(servers: list[str]) -> set[str]:
     return {server.partition("/")[2] for server in servers if "://" not in server}
-
-
-def with_loopback_host(server: str, host: str) -> str:
-    """Return `HOST:PORT` with `host` in place of another name of the loopback interface."""
-    return _LOOPBACK.sub(host, server)
 
 
 def is_remote(servers: Collection[str], own: frozenset[str]) -> bool:

@@ -21,7 +21,6 @@ from jmsclient.history.trigger_records import TriggerFacts, read_facts
 from jmsclient.trigger.election.lease_calls import LeaseCalls
 from jmsclient.trigger.election.lease_scope import LeaseScope, is_remote, is_same_selector
 from jmsclient.trigger.election.rules import SILENCE, UNCOUNTED_TIMEOUT, is_renewed
-from jmsclient.trigger.election.unannounced_leases import possible_scopes, recorded_selectors
 
 ANNOUNCEMENTS = "leases.1"
 """The subject of the notices. Each is named after a lease, and holds its `LeaseScope` as a JSON object."""
@@ -31,7 +30,7 @@ START_TIMEOUT = 10.0
 
 
 class OtherLease(NamedTuple):
-    """A lease on a source of the same name. `announced` is the age of its announcement, and infinite without one."""
+    """A lease on a source of the same name. `announced` is the age of its announcement."""
 
     scope: LeaseScope
     announced: float
@@ -93,11 +92,10 @@ class LeaseSearch:
     def _search(self, board: NoticeBoard) -> list[LeaseScope]:
         own, count = self.own, cache(self._count_consumers)
         records = read_facts(board)
-        scopes = {scope.id: (scope, math.inf) for scope in possible_scopes(own, records, board)}
-        scopes |= {scope.id: (scope, age) for scope, age in _announcements(board) if scope.has_source_of(own)}
-        stored = dict(zip(scopes, self._calls.read.alone(list(scopes)), strict=True))
-        others = [OtherLease(*scopes[each], stored[each]) for each in scopes if each != own.id]
-        others = [other for other in others if other.stored is not None or other.announced < math.inf]
+        announced = {scope.id: (scope, age) for scope, age in _announcements(board) if scope.has_source_of(own)}
+        announced.pop(own.id, None)
+        own_stored, *stored = self._calls.read.alone([own.id, *announced])
+        others = [OtherLease(scope, age, lease) for (scope, age), lease in zip(announced.values(), stored, strict=True)]
         others = [other for other in others if self._is_local(other) or not own.is_on_other_broker_than(other.scope)]
         is_any_name = not _shares_source_on_purpose(own, records, self._calls.trigger_names)
         needed = []
@@ -106,9 +104,7 @@ class LeaseSearch:
             name = other.scope.trigger
             is_same_trigger = name == own.trigger or (is_any_name and name not in self._calls.trigger_names)
             if is_same_trigger and is_same_selector(other.scope.selector, own.selector):
-                if self._is_local(other) or (
-                    self._may_be_local(other, count) and not _is_other_holder(stored[own.id], other.stored)
-                ):
+                if self._is_local(other) or (self._may_be_local(other, count) and not _is_other_holder(own_stored, other.stored)):
                     needed.append(other.scope)
             elif other.is_in_use and (self._is_local(other) or self._may_be_local(other, count)):
                 self.neighbours.append(other.scope)
@@ -144,6 +140,14 @@ def _shares_source_on_purpose(own: LeaseScope, records: Mapping[str, TriggerFact
         if name != own.trigger and name in declared
         for selector in recorded_selectors(facts, own.address)
     )
+
+
+def recorded_selectors(facts: TriggerFacts, address: str) -> Iterator[str | None]:
+    """Yield the selector with which a trigger consumes this address, if it does."""
+    with suppress(ValueError, TypeError, RecursionError):
+        addresses, selector, *_ = json.loads(facts.sources or "")
+        if address in addresses:
+            yield selector and str(selector)
 
 
 def _announcements(board: NoticeBoard) -> Iterator[tuple[LeaseScope, float]]:

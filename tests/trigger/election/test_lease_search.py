@@ -1,12 +1,11 @@
 """Replicas whose URL, trigger name or spelling of the selector differs still elect one on each broker."""
 
-import json
 from dataclasses import replace
 
 import pytest
 
 from jmsclient.errors import HistoryUnavailableError, InDoubtError
-from jmsclient.history.notices import HEARTBEATS, Notice
+from jmsclient.history.notices import Notice
 from jmsclient.history.replica_leases import Lease, StoredLease
 from jmsclient.transport.servers import broker_servers
 from jmsclient.trigger.election import election
@@ -63,18 +62,6 @@ class Rollout(Deployment):
                 patch.setattr(module, "broker_servers", lambda urls: servers or broker_servers(urls))
             return super().start(name, *arguments, **settings)
 
-    def start_as_earlier_release(self, name, **settings):
-        """Start a replica that neither announces its lease nor names its servers in it, and looks for no other."""
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(LeaseClient, "_update_search", lambda _: False)
-            patch.setattr(LeaseClient, "_with_servers", lambda _, lease: lease)
-            trigger = self.start(name, **settings)
-            client = replica_of(trigger).client
-            client._update_search = lambda: False
-            client._with_servers = lambda lease: replace(lease, servers=())
-        self.history.notices.post(HEARTBEATS, name, json.dumps({"brokers": settings["servers"]}), 600)
-        return trigger
-
     def second_broker(self):
         connection = self.connect(f"{self.url}-second")
         connection.administration.create_queue("orders")
@@ -92,10 +79,9 @@ def roles(*triggers):
 
 
 @each_change
-@pytest.mark.parametrize("start", ["start", "start_as_earlier_release"])
 @pytest.mark.slow_except(1)
-def test_changed_replica_stands_by_until_the_earlier_one_stops(rollout, start, change, caplog):
-    first = getattr(rollout, start)("a", **FIRST)
+def test_changed_replica_stands_by_until_the_earlier_one_stops(rollout, change, caplog):
+    first = rollout.start("a", **FIRST)
     second = rollout.start("b", **FIRST | change)
     assert (second.role, second.active_replica) == ("standby", first.active_replica)
     if "names" not in change:  # entries under the old name would need an accepted rename
@@ -111,21 +97,21 @@ def test_changed_replica_stands_by_until_the_earlier_one_stops(rollout, start, c
 @each_change
 @pytest.mark.slow
 def test_earlier_and_changed_standbys_elect_one_successor(rollout, change):
-    rollout.start_as_earlier_release("a", **FIRST)
-    standbys = [rollout.start_as_earlier_release("b", **FIRST), *(rollout.start(name, **FIRST | change) for name in "cd")]
+    rollout.start("a", **FIRST)
+    standbys = [rollout.start("b", **FIRST), *(rollout.start(name, **FIRST | change) for name in "cd")]
     rollout.workers["a"].stop()
     rollout.run_for(7)
     assert roles(*standbys) == ["active", "standby", "standby"]
 
 
 @pytest.mark.slow
-def test_successor_holds_both_leases_against_an_earlier_release(rollout):
+def test_successor_holds_both_leases_against_later_replicas(rollout):
     changed = FIRST | CHANGES["added_server"]
     rollout.start("a", **FIRST)
     successor = rollout.start("b", **changed)
     rollout.workers["a"].stop()
     rollout.run_until(lambda: successor.role == "active" and rollout.consumers() == 1)
-    late = [rollout.start_as_earlier_release("c", **FIRST), rollout.start_as_earlier_release("d", **changed)]
+    late = [rollout.start("c", **FIRST), rollout.start("d", **changed)]
     rollout.run_for(6)
     assert (successor.role, roles(*late)) == ("active", ["standby", "standby"])
 
@@ -148,12 +134,11 @@ def test_replicas_that_start_together_elect_one(rollout, monkeypatch, change):
     assert roles(*triggers) == ["active", "standby"]
 
 
-@pytest.mark.parametrize("start", ["start", "start_as_earlier_release"])
 @pytest.mark.parametrize("identity", [{"instance": "node:1"}, {"name": "QM1"}], ids=["id", "name"])
 @pytest.mark.slow
-def test_changed_replica_that_starts_just_after_a_kill_needs_the_earlier_lease(rollout, monkeypatch, start, identity):
+def test_changed_replica_that_starts_just_after_a_kill_needs_the_earlier_lease(rollout, monkeypatch, identity):
     monkeypatch.setattr(transport, "PEER", replace(transport.PEER, **identity))
-    killed, standby = (getattr(rollout, start)(name, **FIRST) for name in "ab")
+    killed, standby = (rollout.start(name, **FIRST) for name in "ab")
     replica_of(killed).release = lambda: None
     rollout.workers["a"].stop()
     changed = rollout.start("c", **FIRST | CHANGES["other_address"])
