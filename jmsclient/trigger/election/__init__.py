@@ -5,5 +5,5 @@ gives up because the history is down, since it cannot tell its own outage from e
 each message's own claim does that. It only decides which replica consumes, and when the previous one's messages have returned.
 
 `eligibility` and `rules` hold the decisions, and do no I/O. `replica` applies them through `source`, `gate` and `lease_client`.
-`lease_search` finds the leases of replicas with other settings, and `remote_holder` tells whether those use the same broker.
+`lease_search` finds the leases of replicas with other settings.
 """

@@ -1,5 +1,7 @@
 """Replicas whose URL, trigger name or spelling of the selector differs still elect one on each broker."""
 
+import threading
+from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
@@ -17,6 +19,7 @@ from jmsclient.trigger.election.rules import UNCOUNTED_TIMEOUT, deciding_lease
 from jmsclient.worker import run
 from jmsclient_embedded.local import transport
 from tests.support.elections import Deployment, describe_sources, replica_of
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.rule("TR-71")
 
@@ -30,6 +33,7 @@ CHANGES = {
     "everything": {"servers": ["balancer:5672"], "names": ["enter"], "selector": "customer = 'Ada'"},
 }
 each_change = pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+each_url = pytest.mark.parametrize("server", ["broker:5672", "balancer:5672"], ids=["same_url", "other_url"])
 each_broker = pytest.mark.parametrize("status", [{}, {"consumers": None}], ids=["counting", "browsing"])
 
 
@@ -227,14 +231,44 @@ def test_replica_that_has_lost_one_lease_holds_none():
     assert deciding_lease(leases, "a") == "earlier"
 
 
+@each_url
+@pytest.mark.parametrize("consumers", [1, 0, None])
 @pytest.mark.slow
-def test_changed_replica_waits_for_a_stalled_holder_whose_consumer_is_counted(rollout, monkeypatch):
+def test_standby_waits_for_a_paused_holder(rollout, monkeypatch, server, consumers):
     monkeypatch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
     monkeypatch.setattr(Replica, "_browse_head", lambda _: 7)
-    rollout.start("a", servers=["broker:5672"])
-    second = rollout.start("b", servers=["balancer:5672"])
+    first = rollout.start("a", servers=["broker:5672"])
+    rollout.run_until(lambda: replica_of(first).client.held.state == "paused")
+    describe_sources(monkeypatch, consumers=consumers)
+    second = rollout.start("b", servers=[server])
     rollout.run_for(UNCOUNTED_TIMEOUT + 12)
-    assert second.role == "standby"
+    assert (first.role, second.role) == ("active", "standby")
+
+
+@each_url
+@pytest.mark.slow
+def test_standby_without_a_count_waits_for_a_slow_holder_with_a_backlog(rollout, monkeypatch, server):
+    describe_sources(monkeypatch, consumers=None)
+    may_end = threading.Event()
+    first = rollout.start("a", lambda _: may_end.wait(2 * TIMEOUT), servers=["broker:5672"], prefetch=4)
+    rollout.callback(may_end.set)
+    rollout.send(range(20))
+    second = rollout.start("b", servers=[server])
+    rollout.run_for(UNCOUNTED_TIMEOUT + 12)
+    assert (first.role, second.role) == ("active", "standby")
+    may_end.set()
+    rollout.run_until(lambda: len(rollout.runs) == 20)
+    assert rollout.runs == [("a", number) for number in range(20)]
+
+
+@each_url
+@pytest.mark.slow
+def test_standby_that_counts_a_consumer_waits_although_its_queue_is_paused(rollout, server):
+    first, second = rollout.start("a", servers=["broker:5672"]), rollout.start("b", servers=[server])
+    rollout.connection.administration.pause_consumption("orders")
+    rollout.send(range(3))
+    rollout.run_for(12)
+    assert (first.role, second.role, rollout.consumers()) == ("active", "standby", 1)
 
 
 def test_replica_is_active_although_announcements_are_damaged_or_refused(rollout, monkeypatch):
@@ -279,19 +313,25 @@ def test_consumer_of_another_program_does_not_delay_a_start(rollout, monkeypatch
 
 @pytest.mark.parametrize("obstacle", ["no_count", "other_consumer", "paused_holder", "uncounted_paused_holder"])
 @pytest.mark.slow
-def test_replicas_on_a_second_broker_elect_their_own(rollout, monkeypatch, caplog, obstacle):
+def test_replicas_on_a_second_broker_elect_their_own_once_the_holder_cannot_be_on_it(rollout, monkeypatch, caplog, obstacle):
     second_broker = rollout.second_broker()
     if obstacle in ("no_count", "uncounted_paused_holder"):
         describe_sources(monkeypatch, consumers=None)
+    obstacles = rollout.enter_context(ExitStack())
     if obstacle == "other_consumer":
-        rollout.enter_context(second_broker.create_session().create_consumer("orders", selector="customer = 'Grace'"))
+        obstacles.enter_context(second_broker.create_session().create_consumer("orders", selector="customer = 'Grace'"))
     if "paused" in obstacle:
-        monkeypatch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
+        patch = obstacles.enter_context(pytest.MonkeyPatch.context())
+        patch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
     first = rollout.start("a")
     rollout.run_for(2)
     rollout.send(range(3), connection=second_broker)
     others = [rollout.start(name, url=f"{rollout.url}-second") for name in "bc"]
-    rollout.run_for(UNCOUNTED_TIMEOUT + 7 if "paused" in obstacle else 12)
+    if obstacle != "no_count":
+        rollout.run_for(UNCOUNTED_TIMEOUT + 7 if "paused" in obstacle else 12)
+        assert (roles(*others), rollout.runs) == (["standby", "standby"], [])
+        obstacles.close()
+    rollout.run_for(12)
     rollout.run_until(lambda: len(rollout.runs) == 3)
     assert [order for _, order in rollout.runs] == [0, 1, 2]
     assert (first.role, roles(*others)) == ("active", ["active", "standby"])

@@ -83,6 +83,13 @@ def test_queue_without_consumers_belongs_to_another_broker(counts, expected):
     assert rules.is_on_other_broker(vacancy, now) is expected
 
 
+@pytest.mark.parametrize("awaits_messages", [False, True])
+def test_count_of_zero_begins_a_new_vacancy_after_browsing(awaits_messages):
+    vacancy = rules.after_browse(None, 7, replace(LEASE, awaits_messages=awaits_messages), 100, 0)
+    vacancy = rules.after_count(vacancy, 0, 3)
+    assert [rules.is_on_other_broker(vacancy, now) for now in (6, 7)] == [False, True]
+
+
 @pytest.mark.parametrize(
     ("heads", "report", "expected"),
     [
