@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
+from jmsclient.history.authors import Author, author_of
 from jmsclient.history.commands import BEHIND, DEAD_LETTERED, LEGACY_FAILED, VERSION, Entry, State, is_forgotten
 
 CORRECTED = "corrected"
@@ -16,8 +17,6 @@ MOVED = "moved_to_key"
 """The outcome of the entry that a message has left for the entry of its key."""
 DROPPED = "dropped"
 """The outcome that a report gives a dead-lettered entry with a record of its drop. No history stores it."""
-DROP_MARK = " (drop)"
-"""The end of the author with which the drop of a dead letter forgets its key. Every store and release keeps it."""
 
 KeyState: TypeAlias = Literal[
     "completed",
@@ -70,7 +69,7 @@ def state_of(entry: Entry | None) -> KeyState:
         case State.PROCESSING:
             return "running" if entry.lease_alive else "abandoned"
         case State.RETRYING if is_forgotten(entry):
-            return "dropped" if (entry.decided_by or "").endswith(DROP_MARK) else "forgotten"
+            return "dropped" if author_of(entry.decided_by) is Author.DROP else "forgotten"
         case State.RETRYING:
             return "retrying"
         case State.FAILED:

@@ -19,10 +19,11 @@ from uuid import UUID
 from jmsclient.destination import display_name
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import drops, steps
+from jmsclient.history.authors import DROP_MARK, Author, author_of
 from jmsclient.history.commands import BEHIND, Entry, State, is_forgotten
 from jmsclient.history.contract import HistoryStore
 from jmsclient.history.ids import stored_id_from_listing
-from jmsclient.history.key_states import DROP_MARK, DROPPED, KeyState, state_of
+from jmsclient.history.key_states import DROPPED, KeyState, state_of
 from jmsclient.history.names import FoundEntry, HistoryNames, find_entries, pages_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.step_decisions import is_trusted, read_ledgers, read_steps
@@ -299,9 +300,10 @@ def _ledger_key(history: HistoryStore, trigger: str, found: FoundEntry) -> str |
 
 def _decision(entry: Entry, now: float) -> ReportedDecision | None:
     kind, by = _DECISIONS.get(entry.decision), entry.decided_by or ""
-    if kind is None or by == "join":
+    author = author_of(by)
+    if kind is None or author is Author.JOIN:
         return None
-    if kind == "new" and by.endswith(DROP_MARK):
+    if kind == "new" and author is Author.DROP:
         kind, by = "drop", by.removesuffix(DROP_MARK)
     elif state_of(entry) == "forgotten":
         kind = "forget"

@@ -12,10 +12,10 @@ from dataclasses import replace
 
 from jmsclient.errors import HistoryDataError
 from jmsclient.history import drops
+from jmsclient.history.authors import DROP_MARK
 from jmsclient.history.commands import Command, Forget
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.forget import forgotten_ttl
-from jmsclient.history.key_states import DROP_MARK
 from jmsclient.history.names import HistoryNames
 from jmsclient.message import Message
 from jmsclient.operations.dead_letters import record_of

@@ -8,7 +8,7 @@ import pytest
 from jmsclient import connect
 from jmsclient.cli.main import main
 from jmsclient.history import Claim, open_history
-from jmsclient.trigger.reruns.outlook import RERUN
+from jmsclient.history.authors import RERUN
 from tests.support.parked_lines import DONE, NOT_FOUND, ParkedLines
 
 pytestmark = pytest.mark.rule("TR-88")

@@ -5,7 +5,8 @@ import json
 import pytest
 
 from jmsclient import Delivery, Message
-from jmsclient.history.steps import NOT_CALLED, StoredStep
+from jmsclient.history.step_notes import NOT_CALLED
+from jmsclient.history.steps import StoredStep
 from tests.support.browser import click_link, wait_for_text
 from tests.support.shop import BEARER, HOSTILE, Shop
 from tests.support.waiting import wait_until

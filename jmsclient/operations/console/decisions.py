@@ -10,10 +10,10 @@ from functools import partial
 
 from jmsclient.errors import IllegalStateError
 from jmsclient.history import DocumentHistory, ParkedMessage, Step
+from jmsclient.history.authors import Author, author_of
 from jmsclient.history.decisions import decision_about, describe_decision, refusal_of, seen_state
 from jmsclient.history.step_decisions import await_step_decisions, decide_step, describe_answer
 from jmsclient.operations.console.keys import digest
-from jmsclient.trigger.reruns.outlook import RERUN
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again
 
 UNFINISHED_STEP = "it has an unfinished step; open the message, and answer whether that step happened"
@@ -72,4 +72,4 @@ def _check_step(parked: ParkedMessage, seen: str | None, step: Step) -> None:
 
 
 def _has_answer(parked: ParkedMessage) -> bool:
-    return parked.decision is not None and not parked.abandoned and parked.decided_by != RERUN
+    return parked.decision is not None and not parked.abandoned and author_of(parked.decided_by) is not Author.RERUN

@@ -9,12 +9,11 @@ import logging
 from collections.abc import Generator
 from typing import Any
 
+from jmsclient.history.authors import WORKERS_OWN, Author
 from jmsclient.history.commands import BEHIND
-from jmsclient.history.lines import NEXT_IN_LINE
 from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.policies.lines import must_wait
 from jmsclient.trigger.policies.parked_steps import read_ledger
-from jmsclient.trigger.reruns.outlook import RERUN
 from jmsclient.trigger.reruns.scope import can_take_steps
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import Effect, OptionalSteps
@@ -30,16 +29,16 @@ class RerunPolicy:
         """Return None if a New message may run now."""
         if item.parked is None:
             return (yield from self._wait_in_line(item)) if (yield from must_wait(self._context, item)) else None
-        if item.decided_by == RERUN:
+        if item.author is Author.RERUN:
             yield from self._note_unfinished_steps(item)
-        elif item.decided_by == NEXT_IN_LINE and self._has_expired_in_line(item):
+        elif item.author is Author.NEXT_IN_LINE and self._has_expired_in_line(item):
             self._context.log.emit("expired", item, logging.WARNING, "has expired behind a parked message, and is dead-lettered")
             return (yield from self._disposal.dead_lettering.dead_letter(item, "expired"))
         return None
 
     def has_ended_in_step(self, item: WorkItem) -> Generator[Effect, Any, bool]:
         """Return whether an abandoned run is parked for its steps: it has ended inside one, or the worker had decided it."""
-        if item.decided_by in (RERUN, NEXT_IN_LINE):
+        if item.author in WORKERS_OWN:
             return True
         if item.ledger_key is None or not can_take_steps(self._context.declaration):
             return False
