@@ -9,7 +9,8 @@ from weakref import WeakKeyDictionary
 from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.exporters.totals import HasTriggers
 from jmsclient.history.document_history import DocumentHistory
-from jmsclient.trigger.reruns.watch import ParkedCounts, RerunWatch
+from jmsclient.trigger.reruns.counts import parked_counts
+from jmsclient.trigger.reruns.watch import RerunWatch
 from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {
@@ -64,7 +65,7 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
 
 def _in_doubt(history: DocumentHistory, trigger: str, watch: RerunWatch | None) -> dict[str, float]:
     count = history.count_parked(trigger)
-    counts = watch.counts(count.messages) if watch and count.messages else ParkedCounts(count.messages, count.messages, 0)
+    counts = parked_counts(count.messages, watch)
     if counts is None:  # the worker has just started
         return {"in_doubt.oldest": count.oldest}
     return {
