@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 from jmsclient.cli.output import echo, print_table
 from jmsclient.cli.suggestions import suggest
 from jmsclient.destination import with_display_names
-from jmsclient.operations.prospects import Prospect, is_follower
+from jmsclient.history.parked_status import ParkedStatus, status_of
+from jmsclient.operations.prospects import Prospect
 
 if TYPE_CHECKING:
     from jmsclient.history.results import ParkedMessage
@@ -30,7 +31,7 @@ def print_listing(listed: Iterable[Listed], *, decided: bool, only_followers: bo
     def without_followers() -> Iterator[Listed]:
         for message, prospect in listed:
             kinds[prospect.waits_for] += 1
-            if is_follower(message) and message.decision is None and not only_followers:
+            if status_of(message) is ParkedStatus.BEHIND and not only_followers:
                 followers.add(message, prospect)
             else:
                 yield message, prospect

@@ -7,9 +7,9 @@ import pytest
 
 from jmsclient import connect
 from jmsclient.cli.main import main
-from jmsclient.history import Claim, open_history
+from jmsclient.history import Join, open_history, parked_status
 from jmsclient.history.authors import RERUN
-from tests.support.parked_lines import DONE, NOT_FOUND, ParkedLines
+from tests.support.parked_lines import DONE, ENVELOPE, NOT_FOUND, ParkedLines
 
 pytestmark = pytest.mark.rule("TR-88")
 
@@ -128,8 +128,40 @@ def test_statistics_count_followers_apart(ship, run):
 
 @pytest.mark.parametrize(("author", "waits_for"), [(RERUN, "rerun"), ("on call", "person")])
 def test_killed_run_needs_a_person_only_if_a_person_decided_it(history, run, author, waits_for):
-    ParkedLines(history).head("a1", DONE)
-    [parked] = history.in_doubt()
-    history.decide(parked.trigger, "a1", "new", author)
-    history.exchange([Claim(trigger=parked.trigger, id="a1", source=parked.source, token="killed", lease=0.0, decided=True)])
+    ship = ParkedLines(history)
+    ship.head("a1", DONE)
+    ship.kill_run("a1", author)
     assert listed(run)["a1"]["waits_for"] == waits_for
+
+
+def test_killed_run_of_a_follower_that_a_person_decided_needs_a_person(ship, run):
+    ship.kill_run("a2", "on call")
+    assert listed(run)["a2"]["waits_for"] == "person"
+    assert "--new" in run("in-doubt show a2").out
+
+
+def test_killed_rerun_needs_a_person_once_the_trigger_has_no_reruns(history, run):
+    ship = ParkedLines(history, scope="")
+    ship.head("a1", DONE)
+    ship.kill_run("a1", RERUN)
+    assert listed(run)["a1"]["waits_for"] == "person"
+
+
+def test_old_open_join_set_is_not_called_decided(history, run, monkeypatch):
+    monkeypatch.setattr(parked_status, "UNTAKEN_AGE", -1.0)
+    history.exchange(
+        [
+            Join(
+                trigger="ship",
+                id="7",
+                source="activation",
+                token="t",
+                place="paid",
+                member="1",
+                envelope=ENVELOPE,
+                needed=2,
+                expires=600.0,
+            )
+        ]
+    )
+    assert json.loads(run("in-doubt list --all --format json").out)["waits_for"] is None

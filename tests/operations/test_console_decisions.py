@@ -3,9 +3,9 @@
 import pytest
 
 from jmsclient import InDoubtError, TriggerOptions
+from jmsclient.history import parked_status
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
-from jmsclient.trigger.state import origins
 from jmsclient.trigger.state.doubt_notes import DoubtNote, with_note
 from jmsclient.trigger.state.work_item import separate_id
 from tests.support.browser import click_link, wait_for_text
@@ -113,7 +113,7 @@ def test_message_that_a_worker_set_aside_says_that_the_first_was_completed(open_
 
 
 def test_decided_message_that_no_worker_takes_is_listed_but_not_for_a_bulk_decision(shop, monkeypatch):
-    monkeypatch.setattr(origins, "UNTAKEN_AGE", -1.0)
+    monkeypatch.setattr(parked_status, "UNTAKEN_AGE", -1.0)
     shop.history.park("retired", "17", source="uuid", token="t", envelope=copy(), reason="handler")
     shop.history.decide("retired", "17", "new", "ada", source="uuid")
     page = shop.get("in-doubt")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from jmsclient.history.authors import NEXT_IN_LINE
 from jmsclient.history.steps import Ledger
 from jmsclient.operations.console import messages, parked_census
 from tests.support.parked_lines import NOT_FOUND, UNKNOWN, ParkedLines
@@ -27,6 +28,14 @@ def test_overview_asks_only_for_messages_that_need_a_person(shop, ship):
     assert "1 parked message runs again without a decision. 2 messages wait behind a parked one." in now["summary"]
     ship.head("b1")
     assert shop.wait_for_problem("In Doubt")["title"] == "1 message is In Doubt"
+
+
+def test_list_shows_the_follower_whose_run_was_killed(shop, ship):
+    ship.followers("a1", "a2")
+    ship.kill_run("a1", NEXT_IN_LINE)
+    page = shop.get("in-doubt")
+    assert [(row["id"], row["state"], row["waits_for"]) for row in page["items"]] == [("a1", "in_doubt", "rerun")]
+    assert (page["total"], page["followers"]["total"]) == (1, 1)
 
 
 def test_list_has_followers_apart_and_bulk_actions_leave_them(shop, ship):

@@ -1,6 +1,6 @@
 """Writes the records of a trigger that reruns its parked messages into a history, as its worker would."""
 
-from jmsclient.history import Park, lines
+from jmsclient.history import Claim, Park, lines
 from jmsclient.history.steps import Ledger, StoredStep
 from jmsclient.history.trigger_records import TriggerFacts, TriggerRecord
 from jmsclient.message import MessageKind, PlainContent
@@ -37,6 +37,11 @@ class ParkedLines:
     def followers(self, *ids):
         self.join(*ids)
         self.park(*ids, reason="behind")
+
+    def kill_run(self, id_, decided_by):
+        """Decide a message as New, and leave the claim of a worker that has died in its run."""
+        self.history.decide("ship", id_, "new", decided_by)
+        self.history.exchange([Claim(trigger="ship", id=id_, source="uuid", token="killed", lease=0.0, decided=True)])
 
     def undecided(self):
         return [parked.id for parked in self.history.in_doubt("ship")]

@@ -12,6 +12,7 @@ from jmsclient.errors import IllegalStateError
 from jmsclient.history import DocumentHistory, ParkedMessage, Step
 from jmsclient.history.authors import Author, author_of
 from jmsclient.history.decisions import decision_about, describe_decision, refusal_of, seen_state
+from jmsclient.history.parked_status import is_undecided
 from jmsclient.history.step_decisions import await_step_decisions, decide_step, describe_answer
 from jmsclient.operations.console.keys import digest
 from jmsclient.trigger.state.parked_sends import SEND_AGAIN, check_can_send_again
@@ -31,7 +32,7 @@ def step_version(parked: ParkedMessage, step: Step) -> str:
 
 def decide_as_seen(history: DocumentHistory, parked: ParkedMessage, decision: str, by: str, *, seen: str | None) -> None:
     """Decide a whole message. Raises IllegalStateError and HistoryUnavailableError."""
-    is_decided = parked.decision is not None and not parked.abandoned
+    is_decided = not is_undecided(parked)
     if is_decided if seen is None else seen != message_version(parked):
         raise IllegalStateError(describe_decision(parked) if is_decided else "it has run again since it was shown")
     if decision == SEND_AGAIN:
@@ -72,4 +73,4 @@ def _check_step(parked: ParkedMessage, seen: str | None, step: Step) -> None:
 
 
 def _has_answer(parked: ParkedMessage) -> bool:
-    return parked.decision is not None and not parked.abandoned and author_of(parked.decided_by) is not Author.RERUN
+    return not is_undecided(parked) and author_of(parked.decided_by) is not Author.RERUN

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.parked_status import ParkedStatus, list_untaken, status_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.operations.console.text import Json, pluralize, short_name
-from jmsclient.operations.prospects import Prospect, ProspectReader, list_untaken
+from jmsclient.operations.prospects import Prospect, ProspectReader
 
 MAX_READ = 200
 """The number of messages that are read from each history."""
@@ -131,4 +132,4 @@ def _late_heads(
     heads = dict.fromkeys((parked.trigger, *prospect.head) for parked, prospect in followers if prospect.head)
     missing = islice((head for head in heads if head not in known), MAX_HEADS)
     found = (parked for trigger, id_, source in missing for parked in history.find_parked(id_, trigger, source=source))
-    return [parked for parked in found if parked.decision is None]
+    return [parked for parked in found if status_of(parked) in (ParkedStatus.UNDECIDED, ParkedStatus.BEHIND)]

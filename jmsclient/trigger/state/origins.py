@@ -21,19 +21,11 @@ from jmsclient.transport.brokers.artemis_queues import jms_selector
 from jmsclient.trigger.declaration.joins import SET_SOURCE
 from jmsclient.trigger.state.context import TriggerContext
 
-UNTAKEN_AGE = 60.0
-"""The seconds after its decision from which a message that no worker has taken is reported and listed."""
-
 
 def with_origin(envelope: bytes, context: TriggerContext) -> bytes:
     """Return the copy of a received message with the trigger's selector and broker, if it has either."""
     selector, broker = context.declaration.selector, _broker_of(context)
     return replace_origin(envelope, {"selector": selector, "broker": sorted(broker)}) if selector or broker else envelope
-
-
-def is_untaken(parked: ParkedMessage) -> bool:
-    """Return whether a message has waited for a worker unusually long since its decision."""
-    return parked.decision is not None and not parked.abandoned and parked.decided > UNTAKEN_AGE
 
 
 class OriginCheck:

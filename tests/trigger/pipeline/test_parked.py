@@ -15,7 +15,7 @@ import pytest
 from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import Event
-from jmsclient.history import Claim, DocumentHistory, State, open_history
+from jmsclient.history import Claim, DocumentHistory, State, open_history, parked_status
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.history.paging import SMALL_ENVELOPE_BYTES
 from jmsclient.message import MessageKind, PlainContent
@@ -25,7 +25,6 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Verb
 from jmsclient.trigger.pipeline import parked
-from jmsclient.trigger.state import origins
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
@@ -540,7 +539,7 @@ def test_suspended_trigger_runs_a_complete_join_set(backend, tmp_path):
 
 @pytest.mark.rule("TR-34")
 def test_decided_message_runs_only_in_a_worker_whose_selector_matches(history, caplog, monkeypatch):
-    monkeypatch.setattr(origins, "UNTAKEN_AGE", 0.0)
+    monkeypatch.setattr(parked_status, "UNTAKEN_AGE", 0.0)
     runs = []
 
     def worker_for(selector):

@@ -6,13 +6,12 @@ import pytest
 
 from jmsclient import Delivery, InDoubtError, Worker, connect
 from jmsclient.cli.main import main
-from jmsclient.history import open_history
+from jmsclient.history import open_history, parked_status
 from jmsclient.history.trigger_records import RecordedRun
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import decode, encode, replace_origin
 from jmsclient.selector import Selector
 from jmsclient.trigger.pipeline import parked
-from jmsclient.trigger.state import origins
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.rule("TR-34")
@@ -60,7 +59,7 @@ def suspend(worker):
 @pytest.fixture
 def deployment(tmp_path, monkeypatch):
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.02)
-    monkeypatch.setattr(origins, "UNTAKEN_AGE", -1.0)
+    monkeypatch.setattr(parked_status, "UNTAKEN_AGE", -1.0)
     with open_history(f"sqlite:{tmp_path}/history.db") as history:
         yield Deployment(history, tmp_path.name)
 
