@@ -8,16 +8,17 @@ from weakref import WeakKeyDictionary
 
 from jmsclient.concurrency.queries import CachedQuery, QueryRun
 from jmsclient.exporters.totals import HasTriggers
+from jmsclient.exporters.unmatched_messages import UnmatchedMessages
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.trigger.reruns.counts import parked_counts
 from jmsclient.trigger.reruns.watch import RerunWatch
 from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {
-    "in_doubt.messages": ("{message}", "Parked messages without a decision, except followers; may be an estimate above 10,000"),
+    "in_doubt.messages": ("{message}", "Parked messages in doubt, except followers; may be an estimate above 10,000"),
     "in_doubt.needing_person": ("{message}", "Parked messages that the worker will not finish by itself"),
     "in_doubt.followers": ("{message}", "Messages that wait in the history behind a parked one with their order key"),
-    "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
+    "in_doubt.oldest": ("s", "Seconds since the oldest message in doubt was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
     "replica.active": ("", "1 in the active replica of a trigger that elects one, and 0 in the others"),
     "history.lost": ("", "1 while the history is cautious after a data loss; parked and outbox messages may be gone"),
@@ -58,19 +59,22 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
         return None
     with _lock:
         if trigger not in _queries:
-            query = partial(_in_doubt, history, trigger.declaration.name, trigger.reruns)
+            name = trigger.declaration.name
+            unmatched = UnmatchedMessages(history, name, trigger.declaration.selector, trigger.record)
+            query = partial(_in_doubt, history, name, trigger.reruns, unmatched)
             _queries[trigger] = CachedQuery(query, max_age=REFRESH_INTERVAL, thread_name="jmsclient-gauges")
         return _queries[trigger].refresh()
 
 
-def _in_doubt(history: DocumentHistory, trigger: str, watch: RerunWatch | None) -> dict[str, float]:
-    count = history.count_parked(trigger)
-    counts = parked_counts(count.messages, watch)
-    if counts is None:  # the worker has just started
-        return {"in_doubt.oldest": count.oldest}
+def _in_doubt(history: DocumentHistory, trigger: str, watch: RerunWatch | None, unmatched: UnmatchedMessages) -> dict[str, float]:
+    """Count the undecided messages, and the decided ones that no worker will take."""
+    undecided, left_over = history.count_parked(trigger), unmatched.find()
+    oldest = max([undecided.oldest, *(parked.age for parked in left_over)])
+    if (counts := parked_counts(undecided.messages, watch)) is None:  # the worker has just started
+        return {"in_doubt.oldest": oldest}
     return {
-        "in_doubt.messages": counts.in_doubt,
-        "in_doubt.oldest": count.oldest,
-        "in_doubt.needing_person": counts.needing_person,
+        "in_doubt.messages": counts.in_doubt + len(left_over),
+        "in_doubt.oldest": oldest,
+        "in_doubt.needing_person": counts.needing_person + len(left_over),
         "in_doubt.followers": counts.followers,
     }

@@ -28,15 +28,32 @@ def with_origin(envelope: bytes, context: TriggerContext) -> bytes:
     return replace_origin(envelope, {"selector": selector, "broker": sorted(broker)}) if selector or broker else envelope
 
 
+class SelectorCheck:
+    """Tells which decided messages a trigger with this selector does not run."""
+
+    def __init__(self, text: str | None) -> None:
+        self.text = text
+        # The second one reads Artemis's own names for the headers.
+        self._selectors = [selector for selector in (compile_selector(text), jms_selector(text)) if selector is not None]
+
+    def excludes(self, parked: ParkedMessage, content: Content) -> bool:
+        """Return whether a message is to run, but another selector has received it, and this one does not match it."""
+        is_to_run = parked.decision == "new" and parked.source != SET_SOURCE
+        return is_to_run and _origin_of(parked)[0] != self.text and not self._matches(parked, content)
+
+    def _matches(self, parked: ParkedMessage, content: Content) -> bool:
+        with suppress(MessageFormatError):  # the pipeline reports the unreadable properties
+            return not self._selectors or any(selects(content, parked.delivery_count) for selects in self._selectors)
+        return True
+
+
 class OriginCheck:
     """Finds the decided messages that one lane leaves to other workers. Not thread-safe."""
 
     def __init__(self, context: TriggerContext) -> None:
         self._declaration = context.declaration
         self._broker = _broker_of(context)
-        text = context.declaration.selector
-        # The second one reads Artemis's own names for the headers.
-        self._selectors = [selector for selector in (compile_selector(text), jms_selector(text)) if selector is not None]
+        self._selector = SelectorCheck(context.declaration.selector)
         self._served_addresses: frozenset[str] | None = None
 
     def forget_workers(self) -> None:
@@ -50,14 +67,9 @@ class OriginCheck:
         selector, broker = _origin_of(parked)
         if not may_be_same_broker(broker, self._broker) and self._has_worker_on(broker):
             return f"the worker on {', '.join(broker)}"
-        if parked.decision == "new" and selector != self._declaration.selector and not self._matches(parked, content):
+        if self._selector.excludes(parked, content):
             return "a worker whose selector matches it" + (f", or is {selector!r}" if selector else "")
         return None
-
-    def _matches(self, parked: ParkedMessage, content: Content) -> bool:
-        with suppress(MessageFormatError):  # the pipeline reports the unreadable properties
-            return not self._selectors or any(selects(content, parked.delivery_count) for selects in self._selectors)
-        return True
 
     def _has_worker_on(self, broker: list[str]) -> bool:
         """Return whether a worker on that broker runs this trigger, or may do so because the history is unavailable."""

@@ -1,0 +1,73 @@
+"""Finds the decided messages that no worker will take, because the trigger's selector has changed since they were parked (TR-34).
+
+Workers with other selectors may share the trigger, and nothing records the selector of each. So a worker reports only the untaken
+messages that its own selector excludes, and only if no other worker's delay can explain them.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+
+from jmsclient.errors import MessageFormatError
+from jmsclient.history.document_history import DocumentHistory
+from jmsclient.history.notices import HEARTBEATS, Notice
+from jmsclient.history.parked_status import list_untaken
+from jmsclient.history.results import ParkedMessage
+from jmsclient.history.trigger_records import TriggerRecord, read_facts
+from jmsclient.message.envelope import decode
+from jmsclient.trigger.state.origins import SelectorCheck
+
+MAX_READ = 200
+"""The number of decided messages, oldest first, that one search reads."""
+
+
+class UnmatchedMessages:
+    """Searches for one trigger. One thread at a time may use it."""
+
+    def __init__(self, history: DocumentHistory, trigger: str, selector: str | None, record: TriggerRecord | None) -> None:
+        self._history = history
+        self._trigger = trigger
+        self._selector = SelectorCheck(selector)
+        self._record = record
+        self._is_excluded: dict[tuple[str, str, str | None], bool] = {}
+        """The last search's results by id, source and decision, so that each envelope is fetched once."""
+
+    def find(self) -> list[ParkedMessage]:
+        """Return the messages as they are listed. Raises HistoryUnavailableError."""
+        if not self._selector.text:
+            return []
+        untaken = {
+            (each.id, each.source, each.decision): each for each in list_untaken(self._history, self._trigger, limit=MAX_READ)
+        }
+        known = self._is_excluded
+        self._is_excluded = {key: known[key] if key in known else self._excludes(parked) for key, parked in untaken.items()}
+        excluded = [parked for key, parked in untaken.items() if self._is_excluded[key]]
+        return self._without_other_workers(excluded) if excluded else []
+
+    def _excludes(self, listed: ParkedMessage) -> bool:
+        with suppress(MessageFormatError):  # a join set, which any worker takes, or a copy that the pipeline reports
+            parked = self._history.with_envelope(listed)
+            return parked is not None and self._selector.excludes(parked, decode(parked.envelope))
+        return False
+
+    def _without_other_workers(self, excluded: list[ParkedMessage]) -> list[ParkedMessage]:
+        """Leave out the messages whose receiving process still runs, and all while another worker is suspended or busy."""
+        board = self._history.notices
+        if board is None or self._record is None:
+            return excluded
+        others = self._record.other_processes(read_facts(board)[self._trigger])
+        if others and any(self._shows_delay(heartbeat, others) for heartbeat in board.read(HEARTBEATS)):
+            return []
+        return [parked for parked in excluded if parked.owner not in others]
+
+    def _shows_delay(self, heartbeat: Notice, processes: set[str]) -> bool:
+        """Return whether a heartbeat is of one of these processes, in which the trigger is suspended or busy."""
+        with suppress(ValueError, KeyError, TypeError, RecursionError):  # a damaged notice must not hide the gauges
+            status = json.loads(heartbeat.text)["status"]
+            return status["owner"] in processes and any(
+                trigger["state"] == "suspended" or trigger["running"] >= trigger["concurrency"] or trigger["long_runs"]
+                for trigger in status["triggers"]
+                if trigger["name"] == self._trigger
+            )
+        return False
