@@ -54,7 +54,8 @@ class Deployment(ExitStack):
         self.runs = []
 
     def connect(self, url):
-        urls = parse_failover_urls(url, clock=self.clock)
+        """Create the embedded broker at `url`, which ends with its last connection, and connect to it."""
+        urls = parse_failover_urls(f"{url}?private=yes", clock=self.clock)
         return self.enter_context(connect_to(urls, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()))
 
     def start(self, name, handler=None, *, url=None, source="orders", names=("book",), **settings):

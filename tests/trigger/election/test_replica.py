@@ -72,7 +72,7 @@ def test_order_by_with_ordered_false_keeps_the_order_within_the_process(deployme
 
 
 def test_other_selectors_brokers_and_queues_have_their_own_leases(deployment):
-    variants = [{}, {"selector": "a = 1"}, {"url": "embedded:other"}, {"source": "returns"}]
+    variants = [{}, {"selector": "a = 1"}, {"url": "embedded:other?private=yes"}, {"source": "returns"}]
     triggers = [deployment.start(str(variant), **variant) for variant in variants]
     deployment.run_for(3)
     assert [trigger.role for trigger in triggers] == ["active"] * 4
@@ -481,7 +481,7 @@ def test_start_warns_if_no_election_is_possible(deployment, caplog, browse, sett
 
 def test_worker_combines_the_calls_of_its_triggers(deployment):
     for _ in range(2):
-        worker = Worker(deployment.url, history=deployment.history)
+        worker = Worker(f"{deployment.url}?private=yes", history=deployment.history)
         for number in range(5):
             worker.trigger(f"queue{number}", order_by="customer")(ignore)
         deployment.enter_context(worker)

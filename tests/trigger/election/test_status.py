@@ -26,7 +26,7 @@ def workers(tmp_path):
     def book(order: str):
         pass
 
-    url = f"embedded:{secrets.token_hex(4)}"
+    url = f"embedded:{secrets.token_hex(4)}?private=yes"
     active, standby = (Worker(url, history=f"sqlite:{tmp_path}/history.db") for _ in range(2))
     for worker in (active, standby):
         worker.trigger("orders", name="book", order_by="customer", concurrency=4)(book)
