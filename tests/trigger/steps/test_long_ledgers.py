@@ -139,14 +139,14 @@ def test_ten_times_the_steps_write_at_most_twelve_times_the_bytes(size, is_paral
 
 
 @pytest.mark.parametrize(("lines", "size", "is_short"), [(32, 0, True), (33, 0, False), (1, 4094, True), (1, 4095, False)])
-def test_ledger_has_a_marker_once_the_previous_release_could_not_use_it(lines, size, is_short):
+def test_ledger_has_a_marker_once_release_0_18_could_not_use_it(lines, size, is_short):
     order = Order(DurableHistory(), lines, size)
     order.run()
     assert list(Ledger.of(order.history.lookup("pay", "17", source="steps")).steps) == (order.names if is_short else [MARKER])
     assert list(order.ledger().steps) == order.names
 
 
-def test_large_ledger_of_the_previous_release_is_continued():
+def test_large_ledger_of_release_0_18_is_continued():
     order = Order(DurableHistory(), 33, 4000)
     recorded = {name: StoredStep("done", 1.0, order.result(name)) for name in order.names[:32]}
     order.history.exchange([Ledger(steps=recorded).replacement("pay", "17")])
@@ -314,7 +314,7 @@ def test_running_message_restores_the_pages_that_the_history_has_lost(kept_until
         ("not_done", "started", "started"),
     ],
 )
-def test_row_of_the_previous_release_clears_no_step_that_may_have_happened(recorded, added, state):
+def test_row_of_release_0_18_clears_no_step_that_may_have_happened(recorded, added, state):
     order = Order(history := DurableHistory(), 40)
     order.store(Ledger(steps=dict.fromkeys(order.names, StoredStep("done", 1.0)) | {"ship-0": StoredStep(recorded, 1.0)}))
     first = Ledger.of(history.lookup("pay", "17", source="steps"))  # all that release 0.18.0 sees
@@ -322,7 +322,7 @@ def test_row_of_the_previous_release_clears_no_step_that_may_have_happened(recor
     assert order.ledger().steps["ship-0"].state == state
 
 
-def test_data_loss_that_the_previous_release_has_seen_counts_for_the_pages():
+def test_data_loss_that_release_0_18_has_seen_counts_for_the_pages():
     order = Order(history := DurableHistory(), 40)
     steps = {"ship-0": StoredStep("started", 1.0), "ship-1": StoredStep("not_done", 1.0, decided_by="on call")}
     order.store(Ledger(steps=dict.fromkeys(order.names, StoredStep("done", 1.0)) | steps))
