@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from jmsclient import ConfigurationError
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
+from tests.support.import_path import python_path
 
 PASSED, FALLBACK, FAILED, NOT_APPLICABLE = "passed", "fallback", "failed", "not applicable"
 NOT_RUN = "not run"
@@ -24,7 +25,6 @@ STEP_TIMEOUT = 45.0
 """Seconds for each check before the scenes, and for each step of a clean-up."""
 DELAYS_PER_CALL = 6
 """Each timeout grows by this many redelivery delays."""
-ROOT = Path(__file__).parents[2]
 
 
 class Result(NamedTuple):
@@ -123,7 +123,7 @@ class Runner:
         settings = self._root / "empty.toml"
         settings.touch()
         environment |= {**self._target.environment, CONFIG_VARIABLE: str(settings)}
-        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT), environment.get("PYTHONPATH")]))
+        environment["PYTHONPATH"] = python_path()
         self._pipe, other_end = Pipe()
         command = [sys.executable, "-u", "-m", "tests.acceptance.scene_process", str(other_end.fileno())]
         with other_end, self._log.open("ab") as log:

@@ -9,9 +9,10 @@ import pytest
 from jmsclient import ConfigurationError, connect
 from jmsclient.history import open_history
 from tests.acceptance.__main__ import report
-from tests.acceptance.runner import FAILED, FALLBACK, PASSED, ROOT, Result, Runner
+from tests.acceptance.runner import FAILED, FALLBACK, PASSED, Result, Runner
 from tests.acceptance.target import Target
 from tests.support.brokers.artemis import VISITOR
+from tests.support.import_path import ROOT, python_path
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import TIMEOUT
 
@@ -42,7 +43,7 @@ def make_acceptance(folder, *arguments):
         "HISTORIES_STAMP=",
         f"BIN={os.path.dirname(sys.executable)}",
     ]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), "MAKEFLAGS": ""}
+    environment = {**os.environ, "PYTHONPATH": python_path(), "MAKEFLAGS": ""}
     return subprocess.run([*command, *arguments], cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 

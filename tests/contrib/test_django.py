@@ -1,7 +1,6 @@
 """The Django app and its example. Django runs only in child processes, because its settings are global."""
 
 import http.client
-import os
 import re
 import sqlite3
 import subprocess
@@ -20,6 +19,7 @@ from tests.support.brokers.fixtures import started
 from tests.support.brokers.launching import die_with_parent, free_port
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
 from tests.support.history import mariadb, mysql_url  # noqa: F401
+from tests.support.import_path import python_path
 from tests.support.servers.mariadb import DRIVER, execute, new_database
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.waiting import wait_until
@@ -57,7 +57,7 @@ def mysql(mysql_url, monkeypatch, tmp_path):  # noqa: F811
         if DRIVER == "pymysql":
             driver, database["OPTIONS"] = "import pymysql\npymysql.install_as_MySQLdb()\n", {"ssl_disabled": True}
         Path("on_mysql.py").write_text(f"{driver}from shop.settings import *\nDATABASES = {{'default': {database!r}}}\n")
-        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+        monkeypatch.setenv("PYTHONPATH", python_path(tmp_path))
         monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "on_mysql")
         yield url
 
@@ -110,7 +110,7 @@ def test_django_cases_and_example_tests_pass(request, database):
 @pytest.mark.real
 @pytest.mark.parametrize("cases", ["django_dropped_connections.py", "django_pool.py"])
 def test_dropped_connection_cases_pass(postgresql, monkeypatch, cases):
-    monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parents[1]))
+    monkeypatch.setenv("PYTHONPATH", python_path())
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
     run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name(cases))
 

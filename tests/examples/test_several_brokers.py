@@ -11,6 +11,7 @@ import pytest
 from jmsclient import connect
 from tests.support.environment import free_port
 from tests.support.example_projects import EXAMPLES, assert_tests_pass
+from tests.support.import_path import python_path
 from tests.support.readme_shell import ReadmeShell
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -52,7 +53,7 @@ class Service:
 
     def start(self, *more_urls, source=None, **variables):
         environment = {**os.environ, "BROKER_URLS": " ".join([*more_urls, *self.urls]), **variables}
-        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(FOLDER), os.environ.get("PYTHONPATH")]))
+        environment["PYTHONPATH"] = python_path(FOLDER)
         command = [sys.executable, *(["-c", source] if source else [FOLDER / "alert_service.py"])]
         with (self.folder / "output").open("w") as output:
             process = subprocess.Popen(

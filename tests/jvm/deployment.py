@@ -8,11 +8,9 @@ import uuid
 from pathlib import Path
 
 from tests.support.brokers.launching import die_with_parent
+from tests.support.import_path import python_path
 
 PROGRAMS = Path(__file__).with_name("programs")
-ROOT = Path(__file__).parents[2]
-IMPORT_PATH = (PROGRAMS, ROOT, ROOT / "backends")
-"""Lets the programs use this tree, even if the environment has another one installed."""
 PRELUDE = """
 import os, sys, jmsclient
 URL, QUEUE = os.environ["JVM_URL"], os.environ["QUEUE"]
@@ -32,7 +30,7 @@ class Deployment:
             "JVM_URL": url,
             "JMSCLIENT_URL": url,
             "JMSCLIENT_JVM_OPTIONS": "-XX:TieredStopAtLevel=1",
-            "PYTHONPATH": os.pathsep.join(map(str, IMPORT_PATH)),
+            "PYTHONPATH": python_path(PROGRAMS),
             "QUEUE": self.queue,
             **variables,
         }

@@ -45,7 +45,7 @@ def test_batch_trigger_takes_a_backlog_in_order(request, tmp_path, broker, prefi
     }
     url = f"jvm://{credentials}@?{urlencode(parameters)}"
     queue = f"{prefix}{uuid.uuid4().hex}"
-    with Deployment(url, tmp_path, queue, AMQP_URL=amqp_url, PYTHONPATH=str(request.config.rootpath)) as shop:
+    with Deployment(url, tmp_path, queue, AMQP_URL=amqp_url) as shop:
         booked = list(map(int, shop.script(BACKLOG).split()))
     assert booked == list(range(len(booked)))
     assert len(booked) > 380  # only the last batch may be missing

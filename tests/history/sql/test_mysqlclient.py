@@ -1,6 +1,5 @@
 """Runs the tests of the time limits with mysqlclient, which the other tests lack because its installation needs a compiler."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.environment import unavailable
+from tests.support.import_path import python_path
 
 pytestmark = [pytest.mark.real, pytest.mark.full, pytest.mark.timeout(900)]
 REQUIREMENT = "mysqlclient==2.3.*"
@@ -22,7 +22,7 @@ def run_module(*arguments):
 def test_mysqlclient_gives_up_silent_connections(mysql_url, tmp_path, monkeypatch):
     if (result := run_module("pip", "install", "--quiet", "--target", tmp_path / "packages", REQUIREMENT)).returncode:
         unavailable(f"{REQUIREMENT} needs gcc, pkg-config, libmariadb-dev and python3-dev: {result.stderr[-1000:]}")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "packages"), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", python_path(tmp_path / "packages"))
     monkeypatch.setenv("JMSCLIENT_TEST_MYSQL_DRIVER", "MySQLdb")
     monkeypatch.setenv("JMSCLIENT_TEST_MYSQL_URL", mysql_url)
     cases = [Path(__file__).with_name(case) for case in CASES]

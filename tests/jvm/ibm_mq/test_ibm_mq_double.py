@@ -13,9 +13,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
 
 @pytest.mark.parametrize("cases", sorted(Path(__file__).parent.glob("*_cases.py")), ids=lambda path: path.stem)
 def test_cases_pass_on_ibm_mq_double(cases, tmp_path):
-    variables = {"CLASSPATH": ibm_mq_double.classpath(), "PYTHONPATH": str(Path(__file__).parents[3])}
     plugins = ("--noconftest", "-p", "no:cacheprovider", "-p", "tests.jvm.ibm_mq.fixtures")
-    with Deployment(ibm_mq_double.URL, tmp_path, **variables) as deployment:
+    with Deployment(ibm_mq_double.URL, tmp_path, CLASSPATH=ibm_mq_double.classpath()) as deployment:
         assert "skipped" not in deployment.python("-m", "pytest", "-q", "--tb=short", *plugins, cases)
 
 
@@ -56,8 +55,7 @@ for body in bodies[1:] * 2:
 def run_on_reduced_runtime(program, folder):
     imports = "from tests.jvm.ibm_mq.fixtures import put\nfrom tests.support.waiting import wait_until\n"
     options = "-XX:TieredStopAtLevel=1 --limit-modules=java.se,jdk.unsupported,jdk.net,jdk.zipfs"
-    variables = {"CLASSPATH": ibm_mq_double.classpath(), "PYTHONPATH": str(Path(__file__).parents[3])}
-    with Deployment(ibm_mq_double.URL, folder, JMSCLIENT_JVM_OPTIONS=options, **variables) as deployment:
+    with Deployment(ibm_mq_double.URL, folder, JMSCLIENT_JVM_OPTIONS=options, CLASSPATH=ibm_mq_double.classpath()) as deployment:
         deployment.script(imports + program)
 
 
