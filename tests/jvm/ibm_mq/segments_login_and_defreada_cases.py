@@ -19,7 +19,6 @@ from jmsclient import (
     connect,
 )
 from jmsclient_jvm.factory import configure_factory, create_factory
-from jmsclient_jvm.profiles import ibm_mq_inquiry
 from jmsclient_jvm.profiles.ibm_mq import IbmMqProfile, connection_factory
 from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
@@ -119,16 +118,12 @@ def test_clear_text_password_is_refused(manager):
 
 
 @pytest.fixture
-def set_defreada(monkeypatch):
-    """Return a function that makes the inquiry's connection report a DEFREADA."""
+def set_defreada(request, client_buffer):
+    """Return a function that gives PRICES a DEFREADA, which the inquiry then reports."""
 
     def set_defreada(value):
-        def inquire(selectors, values, _):
-            values[0] = value if selectors[0] == 188 else 0  # MQIA_DEF_READ_AHEAD
-
-        manager = SimpleNamespace(accessQueue=lambda *_: SimpleNamespace(inquire=inquire), disconnect=lambda: None)
-        monkeypatch.setattr(ibm_mq_inquiry, "_connect", lambda *_: manager)
-        monkeypatch.setattr(IbmMqProfile, "connected", lambda profile, _: setattr(profile, "_is_direct", True))
+        request.getfixturevalue("inquiries")
+        client_buffer.defreada.put("PRICES", jpype.JInt(value))
 
     return set_defreada
 

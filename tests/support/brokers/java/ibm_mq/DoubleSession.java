@@ -5,20 +5,17 @@ import java.util.concurrent.*;
 import java.util.concurrent.atomic.AtomicLong;
 import javax.jms.*;
 import javax.jms.Queue;
-import org.apache.activemq.artemis.api.core.SimpleString;
-import org.apache.activemq.artemis.selector.filter.*;
-import org.apache.activemq.artemis.selector.impl.SelectorParser;
 
 /** A transacted or AUTO_ACKNOWLEDGE session of IbmMqDouble. A subscription is not durable, and matches its topic string exactly. */
 public class DoubleSession {
     private static final AtomicLong temporaries = new AtomicLong();
-    private static final Set<Consumer> subscribers = ConcurrentHashMap.newKeySet();
-    private static final Set<Consumer> consumers = ConcurrentHashMap.newKeySet();
-    private static final Map<String, Consumer> soleConsumers = new ConcurrentHashMap<>();
+    private static final Set<DoubleConsumer> subscribers = ConcurrentHashMap.newKeySet();
+    private static final Set<DoubleConsumer> consumers = ConcurrentHashMap.newKeySet();
+    private static final Map<String, DoubleConsumer> soleConsumers = new ConcurrentHashMap<>();
 
+    final IbmMqDouble.DoubleConnection connection;
+    final boolean isTransacted;
     private final Set<Object> handles = ConcurrentHashMap.newKeySet();
-    private final IbmMqDouble.DoubleConnection connection;
-    private final boolean isTransacted;
     private final Deque<Runnable> onCommit = new ArrayDeque<>(), onRollback = new ArrayDeque<>();  // guarded by this
     private final List<Faults.Call> beforeCommit = new ArrayList<>(), afterCommit = new ArrayList<>();  // guarded by this
     private volatile boolean isClosed;
@@ -70,7 +67,7 @@ public class DoubleSession {
 
     public MessageConsumer createConsumer(Destination source, String selector, boolean noLocal) throws JMSException {
         IbmMqDouble.opens.incrementAndGet();
-        Consumer consumer = withHandle(new Consumer(IbmMqDouble.lastSource = open(source), selector));
+        DoubleConsumer consumer = withHandle(new DoubleConsumer(this, IbmMqDouble.lastSource = open(source), selector));
         if (IbmMqDouble.noShare.contains(name(source)) && soleConsumers.putIfAbsent(name(source), consumer) != null) {
             handles.remove(consumer);
             throw IbmMqDouble.failure(2042, "cannot open " + name(source));
@@ -82,7 +79,7 @@ public class DoubleSession {
     public QueueBrowser createBrowser(Queue source) throws JMSException { return createBrowser(source, null); }
 
     public QueueBrowser createBrowser(Queue source, String selector) throws JMSException {
-        return Partial.of(QueueBrowser.class, new Consumer(IbmMqDouble.lastSource = open(source), selector));
+        return Partial.of(QueueBrowser.class, new DoubleConsumer(this, IbmMqDouble.lastSource = open(source), selector));
     }
 
     public synchronized void commit() throws JMSException {
@@ -108,21 +105,46 @@ public class DoubleSession {
         finish(onRollback);
     }
 
-    public synchronized void close() {
-        if (isClosed) return;
-        isClosed = true;
-        finish(onRollback);
-        subscribers.removeIf(consumer -> consumer.session() == this);
-        consumers.removeAll(handles);
-        soleConsumers.values().removeAll(handles);
-        connection.sessions.remove(this);
-        IbmMqDouble.openSessions.decrementAndGet();
+    /** Closes the consumers first, and without the lock, because their listeners may have calls to finish. */
+    public void close() {
+        for (Object handle : handles) if (handle instanceof DoubleConsumer consumer) consumer.close();
+        synchronized (this) {
+            if (isClosed) return;
+            isClosed = true;
+            finish(onRollback);
+            List.copyOf(handles).forEach(this::forget);
+            connection.sessions.remove(this);
+            IbmMqDouble.openSessions.decrementAndGet();
+        }
+    }
+
+    /** Closes a handle. */
+    void forget(Object handle) {
+        subscribers.remove(handle);
+        consumers.remove(handle);
+        soleConsumers.values().remove(handle);
+        handles.remove(handle);
+    }
+
+    /** Adds a get to the unit of work. The caller holds the lock. */
+    void enlistGet(String queue, IbmMqDouble.Stored stored, Set<IbmMqDouble.Stored> origin) {
+        onRollback.addFirst(() -> {
+            stored.md().setBackoutCount(stored.md().getBackoutCount() + 1);
+            origin.add(stored);
+        });
+        beforeCommit.add(new Faults.Call("acknowledge", queue, stored.data()));
+    }
+
+    /** Makes a change at the commit, or at once if the session is not transacted. The caller holds the lock. */
+    void enlist(Runnable change) {
+        if (isTransacted) onCommit.add(change);
+        else change.run();
     }
 
     /** Returns a queue's IPPROCS. */
     public static long openInputCount(String queue) throws JMSException {
         long count = 0;
-        for (Consumer consumer : consumers) if (name(consumer.source).equals(queue)) count++;
+        for (DoubleConsumer consumer : consumers) if (name(consumer.source).equals(queue)) count++;
         return count;
     }
 
@@ -140,7 +162,7 @@ public class DoubleSession {
         afterCommit.clear();
     }
 
-    private void check() throws JMSException {
+    void check() throws JMSException {
         if (connection.isBroken) throw IbmMqDouble.failure(2009, "the connection is broken");
         if (isClosed) throw new javax.jms.IllegalStateException("the session is closed");
     }
@@ -155,11 +177,11 @@ public class DoubleSession {
         return (MQDestination) destination;
     }
 
-    private static String name(Destination destination) {
+    static String name(Destination destination) {
         return destination instanceof MQQueue queue ? queue.getBaseQueueName().strip() : ((MQTopic) destination).getBaseTopicName();
     }
 
-    private static void checkLength(IbmMqDouble.Stored stored) throws JMSException {
+    static void checkLength(IbmMqDouble.Stored stored) throws JMSException {
         if (stored.data().length > IbmMqDouble.maxLength.get()) throw IbmMqDouble.failure(2010, "the message is too long");
     }
 
@@ -192,7 +214,7 @@ public class DoubleSession {
             Faults.check(new Faults.Call("send", name, stored.data()));
             Runnable put = () -> {
                 if (target instanceof Queue) IbmMqDouble.queue(name).add(stored);
-                else for (Consumer subscriber : subscribers) if (name(subscriber.source).equals(name)) subscriber.messages.add(stored);
+                else for (DoubleConsumer subscriber : subscribers) if (name(subscriber.source).equals(name)) subscriber.messages.add(stored);
             };
             synchronized (DoubleSession.this) {
                 check();
@@ -205,133 +227,5 @@ public class DoubleSession {
         }
 
         public void close() { handles.remove(this); }
-    }
-
-    /**
-     * Puts a text constant last, and brackets a simple comparison after NOT. Unlike JMS, Artemis's parser would take a
-     * missing property on the right as unequal, and negate only the first operand.
-     */
-    private static String reworded(String selector) {
-        String constantsLast = selector.replaceAll("('\\w*') (=|<>) (\\w+)", "$3 $2 $1");
-        String twoProperties = "\\b([a-z]\\w*) (?:=|<>) (?!true|false)([a-z]\\w*)";
-        String guarded = constantsLast.replaceAll(twoProperties, "($0 AND $1 IS NOT NULL AND $2 IS NOT NULL)");
-        return guarded.replaceAll("NOT (\\w+ (= \\S+|BETWEEN \\S+ AND \\S+|IS NULL))", "NOT ($1)");
-    }
-
-    /** A consumer or browser. */
-    private class Consumer {
-        private final MQDestination source;
-        private final NavigableSet<IbmMqDouble.Stored> messages;
-        private final BooleanExpression selector;
-        private volatile boolean isStopped;
-        private Thread dispatcher;
-
-        Consumer(MQDestination source, String selector) throws JMSException {
-            this.source = source;
-            messages = source instanceof Queue ? IbmMqDouble.queue(name(source)) : new ConcurrentSkipListSet<>();
-            try {
-                this.selector = selector == null ? null : SelectorParser.parse(reworded(selector));
-            } catch (FilterException error) {
-                throw IbmMqDouble.failure(2459, selector);
-            }
-        }
-
-        DoubleSession session() { return DoubleSession.this; }
-
-        public Message receive(long milliseconds) throws JMSException, InterruptedException {
-            boolean isLate = IbmMqDouble.gets.incrementAndGet() % 2 == 0 && milliseconds <= IbmMqDouble.transitTime.get();
-            if (isLate && milliseconds > 0 && messages.size() > 1) {
-                IbmMqDouble.Stored first = messages.pollFirst(), second = messages.pollFirst();
-                messages.addAll(List.of(second.inPlaceOf(first), first.inPlaceOf(second)));
-                return null;
-            }
-            long end = System.nanoTime() + milliseconds * 1_000_000;
-            Message message;
-            while ((message = take()) == null && !isStopped && System.nanoTime() < end) Thread.sleep(5);
-            return message;
-        }
-
-        public Message receiveNoWait() throws JMSException, InterruptedException { return receive(0); }
-
-        public void setMessageListener(MessageListener listener) {
-            dispatcher = new Thread(() -> {
-                try {
-                    while (!isStopped) Optional.ofNullable(receive(100)).ifPresent(listener::onMessage);
-                } catch (JMSException | InterruptedException ended) {
-                    isStopped = true;
-                }
-            });
-            dispatcher.setDaemon(true);
-            dispatcher.start();
-        }
-
-        public Enumeration<Message> getEnumeration() throws JMSException {
-            List<Message> shown = new ArrayList<>();
-            for (IbmMqDouble.Stored stored : messages) if (selects(stored)) shown.add(MqCodec.read(stored, source));
-            return Collections.enumeration(shown);
-        }
-
-        public void close() throws InterruptedException {
-            isStopped = true;
-            subscribers.remove(this);
-            consumers.remove(this);
-            handles.remove(this);
-            soleConsumers.values().remove(this);
-            if (dispatcher != null) dispatcher.join();
-        }
-
-        private Message take() throws JMSException {
-            synchronized (DoubleSession.this) {
-                check();
-                if (IbmMqDouble.getDisabled.contains(name(source))) throw IbmMqDouble.failure(2016, "cannot get from " + name(source));
-                for (IbmMqDouble.Stored stored : messages) {
-                    if (!selects(stored)) continue;
-                    checkLength(stored);
-                    if (!messages.remove(stored)) continue;
-                    if (isTransacted) onRollback.addFirst(() -> backOut(stored));
-                    if (isTransacted) beforeCommit.add(new Faults.Call("acknowledge", name(source), stored.data()));
-                    Faults.check(new Faults.Call("receive", name(source), stored.data()));
-                    Message message = MqCodec.read(stored, source);
-                    IbmMqDouble.received.add(new java.lang.ref.WeakReference<>(message));
-                    return message;
-                }
-                return null;
-            }
-        }
-
-        private void backOut(IbmMqDouble.Stored stored) {
-            stored.md().setBackoutCount(stored.md().getBackoutCount() + 1);
-            messages.add(stored);
-        }
-
-        private boolean selects(IbmMqDouble.Stored stored) throws JMSException {
-            try {
-                return selector == null || selector.matches(new Fields(MqCodec.read(stored, source)));
-            } catch (FilterException error) {
-                return false;
-            }
-        }
-    }
-
-    /** The values that a selector can name. */
-    private record Fields(Message message) implements Filterable {
-        public Object getProperty(SimpleString name) {
-            try {
-                return switch (name.toString()) {
-                    case "JMSMessageID" -> message.getJMSMessageID();
-                    case "JMSCorrelationID" -> message.getJMSCorrelationID();
-                    case "JMSType" -> message.getJMSType();
-                    case "JMSPriority" -> message.getJMSPriority();
-                    case "JMSTimestamp" -> message.getJMSTimestamp();
-                    case "JMSDeliveryMode" -> message.getJMSDeliveryMode() == DeliveryMode.PERSISTENT ? "PERSISTENT" : "NON_PERSISTENT";
-                    default -> message.getObjectProperty(name.toString());
-                };
-            } catch (JMSException error) {
-                return null;
-            }
-        }
-
-        public <T> T getBodyAs(Class<T> type) { return null; }
-        public Object getLocalConnectionId() { return null; }
     }
 }

@@ -12,8 +12,9 @@ import javax.jms.*;
  * A queue manager inside the process, behind IBM's real factory, destination and message classes. It opens no socket.
  *
  * <p>IBM's code decides which properties are accepted, and converts messages to and from an MQMD and data (see MqCodec). Connections,
- * sessions, queues and selectors are imitations, so they prove nothing about IBM MQ. There are no reports, backout queues, expiry or
- * priority order. Tests set the switches and read the counters through JPype. Faults fails a chosen call.
+ * sessions, queues and selectors are imitations, so they prove nothing about IBM MQ. There are no reports, expiry or priority order.
+ * Tests set the switches and read the counters through JPype. Faults fails a chosen call, ReadAheadBuffer has the client's read ahead,
+ * and Backout has BOTHRESH and BOQNAME. Those follow IBM's documentation.
  */
 public class IbmMqDouble extends MQConnectionFactory {
     /** A message as the queue manager holds it. It keeps its place in the queue when it is backed out. */
@@ -21,6 +22,8 @@ public class IbmMqDouble extends MQConnectionFactory {
         private static final AtomicLong places = new AtomicLong();
 
         Stored(MQMD md, byte[] data) { this(md, data, places.incrementAndGet()); }
+
+        boolean isPersistent() { return md.getPersistence() != 0; }
 
         Stored inPlaceOf(Stored other) { return new Stored(md, data, other.place); }
 
@@ -107,6 +110,11 @@ public class IbmMqDouble extends MQConnectionFactory {
         connections.forEach(DoubleConnection::fail);
     }
 
+    /** Ends every open connection without a report to its ExceptionListener, as the death of the client's process does. */
+    public static void dropConnections() {
+        connections.forEach(DoubleConnection::drop);
+    }
+
     /** Empties the queues and turns the switches off. */
     public static void reset() {
         queues.values().forEach(Set::clear);
@@ -114,6 +122,8 @@ public class IbmMqDouble extends MQConnectionFactory {
         List.of(maxSessions, maxLength, maxHandles).forEach(limit -> limit.set(Integer.MAX_VALUE));
         received.clear();
         Faults.clear();
+        ReadAheadBuffer.reset();
+        Backout.reset();
         failingCommits.set(0);
         transitTime.set(0);
         peakSessions.set(openSessions.get());
@@ -173,10 +183,19 @@ public class IbmMqDouble extends MQConnectionFactory {
             sessions.forEach(DoubleSession::close);
         }
 
-        void fail() {
+        void drop() {
             isBroken = true;
             close();
-            if (listener != null) listener.onException(failure(2009, "the connection is broken"));
+        }
+
+        void fail() {
+            drop();
+            report(failure(2009, "the connection is broken"));
+        }
+
+        void report(JMSException error) {
+            ExceptionListener current = listener;
+            if (current != null) current.onException(error);
         }
     }
 }
