@@ -33,6 +33,7 @@ def create_receiver(transaction=None, prefetches=False, has_transactions=True, d
         ({"read_ahead": True, "kind": "topic"}, session.TopicReceiver),
         ({"read_ahead": True, "pre_settled": True}, session.AutoAcknowledgeReceiver),
         ({"read_ahead": True, "takes_all": True, "drains_to_listener": True}, session.ListeningReceiver),
+        ({"read_ahead": True, "pre_settled": True, "drains_to_listener": True}, session.AutoAcknowledgeReceiver),
         ({"kind": "topic", "takes_all": True, "drains_to_listener": True}, session.AutoAcknowledgeReceiver),
         ({"transaction": object(), "read_ahead": True}, session.TransactedReceiver),
         ({"transaction": object(), "pool_role": "spare"}, session.SpareReceiver),

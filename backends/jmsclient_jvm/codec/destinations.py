@@ -29,7 +29,7 @@ _lock = threading.Lock()  # guards these caches
 
 
 def to_java(context: JvmContext, session: Any, destination: Destination, *, takes: bool = False) -> Any:
-    """Return the Java destination. `takes` is True for a consumer that acknowledges every message on arrival."""
+    """Return the Java destination. `takes` is True for a consumer whose read ahead takes every message on arrival."""
     with _lock:
         temporary = context.own_temporaries.get(destination.address, _temporaries.get((context.vendor, destination.address)))
     if temporary is not None and context.profile.reuses_temporary(destination):

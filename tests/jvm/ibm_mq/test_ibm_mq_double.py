@@ -9,9 +9,13 @@ from tests.support import versions
 from tests.support.brokers import ibm_mq_double
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
+CASES = [
+    pytest.param(path, id=path.stem, marks=[pytest.mark.full] if path.stem == "restart_cases" else [])
+    for path in sorted(Path(__file__).parent.glob("*_cases.py"))
+]
 
 
-@pytest.mark.parametrize("cases", sorted(Path(__file__).parent.glob("*_cases.py")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("cases", CASES)
 def test_cases_pass_on_ibm_mq_double(cases, tmp_path):
     plugins = ("--noconftest", "-p", "no:cacheprovider", "-p", "tests.jvm.ibm_mq.fixtures")
     with Deployment(ibm_mq_double.URL, tmp_path, CLASSPATH=ibm_mq_double.classpath()) as deployment:

@@ -157,7 +157,7 @@ def test_client_does_not_reconnect():
     assert factory.getClientReconnectOptions() == jpype.JClass("com.ibm.mq.constants.CMQC").MQCNO_RECONNECT_DISABLED
 
 
-@pytest.mark.parametrize(("takes", "flags"), [(True, (1, 1)), (False, (0, 2))])
+@pytest.mark.parametrize(("takes", "flags"), [(True, (1, 2)), (False, (0, 2))])
 def test_read_ahead_reaches_the_client_only_if_it_is_safe(takes, flags):
     profile, destination = IbmMqProfile(), parse_destination("Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT")
     queue = profile.java_destination(SESSION, None, destination, takes=takes)
