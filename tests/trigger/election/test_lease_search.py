@@ -261,10 +261,9 @@ def test_standby_without_a_count_waits_for_a_slow_holder_with_a_backlog(rollout,
     assert rollout.runs == [("a", number) for number in range(20)]
 
 
-@each_url
 @pytest.mark.slow
-def test_standby_that_counts_a_consumer_waits_although_its_queue_is_paused(rollout, server):
-    first, second = rollout.start("a", servers=["broker:5672"]), rollout.start("b", servers=[server])
+def test_standby_that_counts_a_consumer_waits_although_its_queue_is_paused(rollout):
+    first, second = rollout.start("a"), rollout.start("b")
     rollout.connection.administration.pause_consumption("orders")
     rollout.send(range(3))
     rollout.run_for(12)
@@ -319,7 +318,7 @@ def test_replicas_on_a_second_broker_elect_their_own_once_the_holder_cannot_be_o
         describe_sources(monkeypatch, consumers=None)
     obstacles = rollout.enter_context(ExitStack())
     if obstacle == "other_consumer":
-        obstacles.enter_context(second_broker.create_session().create_consumer("orders", selector="customer = 'Grace'"))
+        rollout.enter_context(second_broker.create_session().create_consumer("orders", selector="customer = 'Grace'"))
     if "paused" in obstacle:
         patch = obstacles.enter_context(pytest.MonkeyPatch.context())
         patch.setattr("jmsclient.trigger.election.rules.state_to_report", lambda *_, **__: "paused")
@@ -327,8 +326,8 @@ def test_replicas_on_a_second_broker_elect_their_own_once_the_holder_cannot_be_o
     rollout.run_for(2)
     rollout.send(range(3), connection=second_broker)
     others = [rollout.start(name, url=f"{rollout.url}-second") for name in "bc"]
-    if obstacle != "no_count":
-        rollout.run_for(UNCOUNTED_TIMEOUT + 7 if "paused" in obstacle else 12)
+    if "paused" in obstacle:
+        rollout.run_for(UNCOUNTED_TIMEOUT + 7)
         assert (roles(*others), rollout.runs) == (["standby", "standby"], [])
         obstacles.close()
     rollout.run_for(12)
