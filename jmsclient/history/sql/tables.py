@@ -86,8 +86,9 @@ def load_clock_offset(driver: Driver, clock: BootClock, offset_table: str, entri
     offset = now - clock.now()
     driver.execute(f"DELETE FROM {offset_table}")
     driver.execute(f"INSERT INTO {offset_table} VALUES (?, ?)", (clock.boot_id, offset))
-    # The machine has rebooted, so all lease holders are dead.
-    driver.execute(f"UPDATE {entries_table} SET lease_until = ? WHERE lease_until IS NULL OR lease_until > ?", (now, now))
+    # The machine has rebooted, so all lease holders are dead. A parked entry has none: an open join set keeps its expiry there.
+    is_held = "state <> 'in_doubt' AND (lease_until IS NULL OR lease_until > ?)"
+    driver.execute(f"UPDATE {entries_table} SET lease_until = ? WHERE {is_held}", (now, now))
     return offset
 
 

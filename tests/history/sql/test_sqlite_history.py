@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from jmsclient.errors import HistoryUnavailableError, StoreError, StoreFormatError
-from jmsclient.history import Claim, State, open_history
+from jmsclient.history import Claim, Join, State, open_history
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.sqlite.file import KIND
 from jmsclient.history.sql.store import SqlHistory
@@ -121,6 +121,20 @@ def test_entries_and_parked_messages_survive_reopening(tmp_path: Path) -> None:
 
 
 # -- time (TR-43) -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.rule("TR-43")
+@pytest.mark.parametrize(("downtime", "joins"), [(10, True), (4000, False)])
+def test_open_join_set_keeps_its_expiry_across_a_reboot(tmp_path, downtime, joins):
+    def join(history, place):
+        member = {"place": place, "member": place, "token": place, "envelope": b"tea"}
+        [reply] = history.exchange([Join(trigger=TRIGGER, id="1", source="activation", needed=2, expires=3600, **member)])
+        return reply.done
+
+    with SqliteHistory(tmp_path / "history.db", clock=ManualBootClock()) as history:
+        assert join(history, "orders")
+    with SqliteHistory(tmp_path / "history.db", clock=ManualBootClock("second", wall=1_700_000_000.0 + downtime)) as history:
+        assert join(history, "payments") is joins
 
 
 @pytest.mark.rule("TR-43")
