@@ -64,4 +64,4 @@ printf -v expression '(%s) or ' "${selection[@]}"
 export JMSCLIENT_REQUIRE_REAL=1 PYTHONDONTWRITEBYTECODE=
 # Old releases use deprecated names of their own dependencies, which are the newest.
 exec "$venv/bin/pytest" --numprocesses=2 -o cache_dir="$venv/pytest-cache" -W ignore::DeprecationWarning \
-    -m 'not full' -k "${expression% or }" "${folders[@]}" "$@"
+    -m 'not full' --all-cases -k "${expression% or }" "${folders[@]}" "$@"

@@ -41,8 +41,6 @@ STAND_INS = ("ibm_mq", "weblogic")
 RESTRICTED = {"strict_amqp": Artemis, "strict_core": ArtemisCore}
 """Artemis with production settings, by route."""
 PROVIDERS = ("embedded", *SERVERS, *RESTRICTED, *STAND_INS)
-IN_EVERY_CI_RUN = ("embedded", "core", "openwire", "cluster")
-"""`tests/support/levels.py` leaves some of their scenes to the full run."""
 
 _RABBITMQ = (RabbitMQ.name, RabbitMQ4.name, RabbitMQ42.name)
 _FORBIDDEN = "forbidden.Q"

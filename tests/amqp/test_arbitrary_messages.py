@@ -8,6 +8,7 @@ import pytest
 import jmsclient
 from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint, ulong
 from tests.support.amqp.peer import ATTACH, DISPOSITION, FALSE, TRANSFER, TRUE, attach
+from tests.support.seeds import seeds
 
 MESSAGES = 200
 TEXTS = [
@@ -89,7 +90,7 @@ SETUPS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.parametrize("setup", SETUPS)
 def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, events, tmp_path, setup, seed):
     rng = random.Random(f"{setup} {seed}")

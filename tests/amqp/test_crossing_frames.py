@@ -23,6 +23,7 @@ from jmsclient_amqp.primitives import NULL, described, text
 from tests.support.amqp.peer import ATTACH, BEGIN
 from tests.support.amqp.stepped_connection import DeletingBroker, SteppedConnection, condition
 from tests.support.random_cases import tries
+from tests.support.seeds import seeds
 
 pytestmark = pytest.mark.rule("IF-43")
 ORDERS = "orders"
@@ -256,7 +257,7 @@ class Crossing:
             sender.send([content("ID:late")], room_deadline=None, confirm_timeout=None)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", seeds(5))
 def test_consumer_that_opens_just_after_a_crossing_gets_the_new_session(seed: int) -> None:
     crossing = Crossing(seed)
     crossing.cross()

@@ -1,16 +1,29 @@
 """Only repetitions are left to `.ci/run --full`."""
 
+import fnmatch
 import os
 import re
 import subprocess
 import sys
+from collections import Counter
+from itertools import chain
 
 import pytest
 
 from tests.support.docs import ROOT
-from tests.support.levels import LONG_RUNS, ON_EVERY_VARIANT, QUICK, is_repetition, sample_indexes
+from tests.support.levels import (
+    LONG_RUNS,
+    ON_EVERY_VARIANT,
+    PARTS,
+    QUICK,
+    WITH_EVERY_CASE,
+    is_repetition,
+    outside_long_sample,
+    sample_indexes,
+)
 
-KILL = "tests/amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill"
+TEST_FILES = [path.relative_to(ROOT / "tests").as_posix() for path in (ROOT / "tests").rglob("test_*.py")]
+CONTRACT = "tests/history/test_history_contract.py::test_it"
 
 
 @pytest.mark.parametrize(
@@ -22,19 +35,18 @@ KILL = "tests/amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop
         ("t.py::test[artemis-1]", "t.py::test[classic-1]", False),
         ("t.py::test[classic]", "t.py::test[quorum]", False),
         ("t.py::test[rabbitmq42]", "t.py::test[rabbitmq4]", False),
-        (f"{KILL}[classic-stop]", f"{KILL}[artemis-stop]", True),
-        (f"{KILL}[classic-kill]", f"{KILL}[artemis-kill]", False),
+        (f"{CONTRACT}[redis-compact]", f"{CONTRACT}[redis]", False),
     ],
 )
 def test_case_is_a_repetition_only_if_its_original_exists(case, other_case, repeats):
     assert is_repetition(case, {case, other_case}) is repeats
 
 
-@pytest.mark.parametrize("pattern", [*LONG_RUNS, *ON_EVERY_VARIANT])
+@pytest.mark.parametrize("pattern", [*LONG_RUNS, *ON_EVERY_VARIANT, *WITH_EVERY_CASE, *chain(*PARTS.values())])
 def test_pattern_names_existing_tests(pattern):
-    files, _, test = pattern.partition("::")
+    files, _, test = pattern.partition("[")[0].partition("::")
     name = test.partition("[")[0].partition("*")[0]
-    assert any(name in path.read_text(encoding="utf-8") for path in (ROOT / "tests").glob(files) if path.is_file())
+    assert any(name in (ROOT / "tests" / file).read_text(encoding="utf-8") for file in fnmatch.filter(TEST_FILES, files))
 
 
 @pytest.mark.parametrize(("cases", "size"), [(0, 1), (1, 1), (2, 5), (4, 2), (24, 6), (60, 12)])
@@ -45,8 +57,18 @@ def test_sample_has_its_size_and_varies_the_last_parameter(cases, size):
     assert len({index % 2 for index in sample}) == min(cases, size, 2)
 
 
+def test_plain_run_keeps_two_cases_of_each_long_test_and_varies_them():
+    cases = {f"tests/t.py::test_{number}[{store}]" for number in range(9) for store in ("mysql", "postgresql", "redis", "sqlite")}
+    whole = {"tests/t.py::test_single", *(f"{CONTRACT}[{number}]" for number in range(5))}
+    kept = cases - (left_out := outside_long_sample(cases | whole))
+    assert left_out.isdisjoint(whole)
+    assert set(Counter(case.partition("[")[0] for case in kept).values()) == {2}
+    assert len({case.partition("[")[2] for case in kept}) == 4
+    assert outside_long_sample(kept) == set()  # so a second run of the failed cases selects them all
+
+
 @pytest.mark.slow
-def test_cases_outside_the_sample_are_slow_but_never_full(tmp_path):
+def test_cases_outside_the_quick_sample_are_left_to_the_full_run(tmp_path):
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n slow_except\n full")
     (tmp_path / "test_it.py").write_text(
         "import pytest\n"
@@ -62,5 +84,5 @@ def test_cases_outside_the_sample_are_slow_but_never_full(tmp_path):
         return set(re.findall(r"test_it\[(\w+)]", output))
 
     assert selected("-m", QUICK) == {"embedded"}
-    assert selected("-m", "slow and not full") == {"artemis", "classic"}
+    assert selected("-m", "slow and full") == {"artemis", "classic"}
     assert selected("-m", QUICK, "--all-cases") == {"embedded", "artemis", "classic"}

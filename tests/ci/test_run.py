@@ -1,6 +1,7 @@
 """The stages of `.ci/run` can be listed, run alone and resumed, and its parts of the long tests select each test once."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -9,7 +10,7 @@ from collections import Counter
 import pytest
 
 from tests.support.docs import ROOT
-from tests.support.levels import PARTS
+from tests.support.levels import ALONE_PARTS, PARTS, part_of
 
 TOOLS = [
     "dpkg-query",
@@ -41,11 +42,11 @@ class Checkout:
         self.reports.mkdir(parents=True)
         (self.reports / "earlier.xml").touch()
 
-    def run(self, arguments, failing="nothing"):
+    def run(self, arguments, failing="nothing", **environment):
         tools = self.folder / "bin"
         variables = {"PATH": f"{tools}:{os.environ['PATH']}", "XDG_CACHE_HOME": str(tools), "CALLS": "calls", "FAILING": failing}
         command = ["bash", ".ci/run", *arguments.split()]
-        return subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, text=True, check=False)
+        return subprocess.run(command, cwd=self.folder, env=variables | environment, capture_output=True, text=True, check=False)
 
 
 @pytest.fixture
@@ -66,7 +67,7 @@ def test_run_without_arguments_runs_the_listed_stages_with_new_reports(checkout)
 
 @pytest.mark.parametrize(
     ("arguments", "stages"),
-    [("long lint", "lint long"), ("--from wine", "wine long"), ("--full tracers long-rest", "long-rest tracers"), ("setup", "")],
+    [("long lint", "lint long"), ("--from long", "long alone"), ("--full tracers long-rest", "long-rest tracers"), ("setup", "")],
 )
 def test_partial_run_names_its_stages_and_keeps_the_other_reports(checkout, arguments, stages):
     result = checkout.run(arguments)
@@ -80,16 +81,17 @@ def test_partial_run_names_its_stages_and_keeps_the_other_reports(checkout, argu
 @pytest.mark.parametrize(
     ("arguments", "failing", "command"),
     [
-        ("", "make*test*", ".ci/run --from lint"),
+        ("", "make*lint*", ".ci/run --from lint"),
         ("", "make?test*", ".ci/run --from quick"),
-        ("--full --from wine", "pytest*part=scenarios*", ".ci/run --full --from long-scenarios"),
+        ("--full --from wine", "pytest*part=long-scenarios*", ".ci/run --full --from long-scenarios"),
+        ("--weekly alone-rest", "pytest*", "JMSCLIENT_TEST_SEED=7 .ci/run --weekly alone-rest"),
         ("lint quick long", "make?test*", ".ci/run quick long"),
         ("long", "make?setup", ".ci/run long"),
     ],
 )
 @pytest.mark.slow_except(2)
 def test_failure_prints_the_command_that_resumes(checkout, arguments, failing, command):
-    result = checkout.run(arguments, failing)
+    result = checkout.run(arguments, failing, JMSCLIENT_TEST_SEED="7" if "weekly" in arguments else "")
     assert result.returncode == 1
     assert result.stderr.endswith(f"resume with: {command}\n")
 
@@ -103,7 +105,20 @@ def test_bad_arguments_run_nothing(checkout, arguments):
 
 def test_full_run_has_a_stage_for_each_part(checkout):
     stages = checkout.run("--full --list").stdout.split()
-    assert [stage.removeprefix("long-") for stage in stages if stage.startswith("long")] == list(PARTS)
+    assert {stage for stage in stages if stage.startswith(("long", "alone"))} == set(PARTS)
+
+
+def test_only_the_weekly_run_draws_a_seed_and_prints_it(checkout):
+    runs = ["setup", "--full setup", "--weekly setup", "--weekly setup"]
+    plain, full, first, second = (re.findall(r"JMSCLIENT_TEST_SEED=(\d+)", checkout.run(arguments).stdout) for arguments in runs)
+    assert (plain, full, len({*first, *second})) == ([], [], 2)
+
+
+def test_scenes_with_kills_or_elections_get_two_cores_each(checkout):
+    checkout.run("long alone")
+    calls = re.findall(r"pytest --numprocesses=(\d+) -m .* and (not alone|alone)", (checkout.folder / "calls").read_text())
+    cores = int(subprocess.check_output("nproc"))
+    assert calls == [(str(cores + 3), "not alone"), (str((cores + 1) // 2), "alone")]
 
 
 @pytest.mark.slow
@@ -115,4 +130,7 @@ def test_parts_together_select_each_long_test_once():
         output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
         return Counter(line for line in output.splitlines() if "::" in line)
 
-    assert sum((collect(f"--part={part}") for part in PARTS), Counter()) == collect()
+    long_tests = collect()
+    assert {part_of(test) for test in long_tests} == set(PARTS)
+    assert collect("-m", "alone") == Counter(test for test in long_tests if part_of(test) in ALONE_PARTS)
+    assert collect("--part=long-rest") == Counter(test for test in long_tests if part_of(test) == "long-rest")

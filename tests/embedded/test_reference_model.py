@@ -3,7 +3,7 @@
 Covers IF-1 to IF-15, IF-18, IF-20, IF-28, IF-31 to IF-35 and the tables in docs/reference/in-flight.md. With a store, the tests
 also cover restarts after a clean shutdown and after a crash (IF-11).
 
-By default every run uses the same examples. JMSCLIENT_MODEL_EXAMPLES=N runs N new random examples per state machine. If an example
+JMSCLIENT_MODEL_EXAMPLES=N runs N examples per state machine, and JMSCLIENT_TEST_SEED selects other examples. If an example
 fails, Hypothesis prints its steps and a blob that reproduces them.
 """
 
@@ -26,10 +26,6 @@ def profile(examples: int, steps: int) -> settings:
     return settings(
         max_examples=int(_REQUESTED_EXAMPLES) if _REQUESTED_EXAMPLES else tries(examples),
         stateful_step_count=steps * 2 if _REQUESTED_EXAMPLES else steps,
-        derandomize=_REQUESTED_EXAMPLES is None,
-        database=None,
-        deadline=None,
-        print_blob=True,
         suppress_health_check=list(HealthCheck),
     )
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import os
 import random
-import secrets
 import sys
 import threading
 import time
@@ -168,7 +167,7 @@ class Run:
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 def test_random_calls_from_four_threads_neither_hang_nor_lose_messages(url: str, mode: AcknowledgeMode) -> None:
     fixed_seed = os.environ.get("SEED")
-    first = int(fixed_seed) if fixed_seed else secrets.randbits(32)
+    first = int(fixed_seed) if fixed_seed else random.getrandbits(32)
     with connect(url) as connection:
         for seed in range(first, first + (1 if fixed_seed else tries(RUNS[mode]))):
             run = Run(connection, mode, seed)

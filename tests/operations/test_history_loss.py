@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextlib import closing, contextmanager
 
 import fakeredis
 import pytest
@@ -15,6 +16,13 @@ from tests.support.environment import needs_lua
 from tests.support.waiting import wait_until
 
 TOKEN = "t" * 32
+
+
+@contextmanager
+def console_client(worker):
+    application = console(worker, tokens={"test": TOKEN})
+    with closing(application), TestClient(application, headers={"Authorization": f"Bearer {TOKEN}"}) as client:
+        yield client
 
 
 @pytest.mark.slow
@@ -34,7 +42,7 @@ def test_loss_is_reported_until_it_ends(monkeypatch, enabled, ending):
     with TestBroker() as broker, RedisHistory(fakeredis.FakeRedis(server=server), may_forget=True) as history:
         worker = Worker(broker.url, history=history)
         worker.trigger("orders", enabled=enabled)(lambda: None)
-        with worker, TestClient(console(worker, tokens={"test": TOKEN}), headers={"Authorization": f"Bearer {TOKEN}"}) as web:
+        with worker, console_client(worker) as web:
             assert reported() == (0, [])
             client.flushall()
             wait_until(lambda: all(reported()))
@@ -61,7 +69,7 @@ def test_console_offers_to_resume_a_held_trigger(monkeypatch):
     with TestBroker() as broker, RedisHistory(client) as history:
         worker = Worker(broker.url, history=history)
         worker.trigger("orders")(lambda: None)
-        with worker, TestClient(console(worker, tokens={"test": TOKEN}), headers={"Authorization": f"Bearer {TOKEN}"}) as web:
+        with worker, console_client(worker) as web:
             client.flushall()
             wait_until(problems)
             [problem] = problems()

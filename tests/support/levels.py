@@ -1,18 +1,21 @@
-"""Sorts the tests into levels.
+"""Sorts the tests into levels, and the long tests into the stages of `.ci/run`.
 
-`make test` runs the quick tests, which are neither `real` nor `slow`. `.ci/run` adds the others, except those marked `full`, which
-are left to `.ci/run --full`. This plugin gives that marker to the tests that repeat a check. A test can also carry it directly.
+`make test` runs the quick tests, which are neither `real` nor `slow`. `.ci/run` adds each long check once, and leaves the tests
+marked `full` to `.ci/run --full`. This plugin gives that marker to the tests that repeat a check, and to all but a sample of each
+long test's cases. A test can also carry it directly. The scenes with kills or elections get the marker `alone`.
 `--part` selects one of the parts that `.ci/run --full` runs as stages.
 
-Of a test that is marked `slow_except(count)`, that many cases stay quick. The others become `slow`, but never `full`.
-`--all-cases` keeps them all quick, for the stages that repeat the quick tests on other versions.
+Of a test that is marked `slow_except(count)`, that many cases stay quick, and the others become `slow` and `full`.
+`--all-cases` takes no samples, for the stages that repeat tests on other versions.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Generator, Iterator
+import zlib
+from collections import defaultdict
+from collections.abc import Generator, Iterable, Iterator
 from fnmatch import fnmatchcase
 from itertools import count
 from pathlib import Path
@@ -21,7 +24,8 @@ import pytest
 
 QUICK = "not real and not slow"
 NO_QUICK_TESTS = re.compile(r"^pytestmark = .*\bmark\.(real|slow)\b", re.MULTILINE)
-IS_OUTSIDE_SAMPLE = pytest.StashKey[bool]()
+LONG_SAMPLE = 2
+"""The number of a long test's cases in the plain run."""
 SELECTABLE_FIXTURES = frozenset({"artemis", "artemis_url", "classic", "classic_url", "shipped_artemis", "shipped_classic"})
 """Fixtures whose names `-k` also matches, so that it finds every test of these brokers."""
 
@@ -37,24 +41,23 @@ VARIANTS = {
 }
 """Parts of test ids. A case on the left repeats the case whose id has the part on the right instead."""
 
-ON_EVERY_VARIANT = (
-    "acceptance/test_scenes.py::*[core-read_ahead_loses_*",
-    "acceptance/test_scenes.py::*-serial_trigger_stops_under_deliver_current_with_a_mixed_buffer]",
-    "acceptance/test_scenes.py::*[cluster-full_queue_only_slows_a_worker*",
-    "acceptance/test_scenes.py::*[rabbitmq4-suspended_trigger_outlasts_*",
-    "acceptance/test_scenes.py::*[rabbitmq4-restart_during_a_retry_*",
-    "amqp/test_reconnecting.py::test_consumer_resumes_after_broker_stop_or_kill[*-kill]",
-    "history/test_history_contract.py::*[redis-compact*",
-    *(  # the scenes that depend on the cluster's routing, its size limits, its expiry address or its Redis history
-        f"acceptance/test_scenes.py::*[cluster-{scene}*"
-        for scene in ("trickle", "suspended", "expired", "refused_send", "duplicates", "full_queue_only_slows_a_worker", "kill_")
-    ),
-)
+SECOND_BROKERS = frozenset({"broker_j", "broker_j_url", "rabbitmq", "rabbitmq_url", "shipped_artemis", "shipped_classic"})
+"""The fixtures of the brokers that only the full run starts."""
+
+ON_EVERY_VARIANT = ("history/test_history_contract.py::*[redis-compact*",)
 """Patterns of tests that run on every variant. `*` is the only wildcard."""
+
+WITH_EVERY_CASE = (
+    "acceptance/test_scenes.py::*",
+    "conformance/*",
+    "docs/test_code_blocks.py::*",
+    "history/test_history_contract.py::*",
+    "jvm/ibm_mq/*",
+)
+"""Patterns of tests whose cases are not sampled, because each is a check of its own."""
 
 LONG_RUNS = (
     # Clusters
-    "acceptance/test_scenes.py::*[cluster-*",
     "history/redis/test_failover.py::*",
     "scenarios/chaos/*",
     # Long runs of kills, restarts and cancellations
@@ -82,12 +85,6 @@ LONG_RUNS = (
     "operations/test_console_page.py::test_layout_*_during_updates",
     "scenarios/simulation/test_simulation.py::test_random_schedules_*00]",
     # The same checks through another API, client or provider, or with processes instead of threads
-    "acceptance/test_scenes.py::*_trigger_stops_under_*",
-    *(f"acceptance/test_scenes.py::*[{name}-trickle*" for name in ("embedded", "core", "openwire")),
-    *(f"acceptance/test_scenes.py::*[openwire-{scene}*" for scene in ("expired_message_behind", "kill_in")),
-    *(f"acceptance/test_scenes.py::*[core-{scene}*" for scene in ("expired", "kill_")),
-    *(f"acceptance/test_scenes.py::*-full_queue_{scene}*" for scene in ("ends_a_send", "gets_each", "only_slows_a_producer")),
-    "acceptance/test_scenes.py::*-read_ahead_*",
     "amqp/probing/test_probe.py::test_probe_results_match_*",
     "amqp/test_qpid_jms_interop.py::*",
     "cli/test_dead_letters_on_brokers.py::*[artemis]",
@@ -98,6 +95,7 @@ LONG_RUNS = (
     "history/test_concurrent_claims.py::test_exactly_one_of_ten_processes_*",
     "history/test_rolling_update.py::*_of_another_version[*-sqlite]",
     "jms/test_signals.py::test_interrupts_do_not_strand_messages[scripted-*",
+    "jvm/cuts/test_cuts.py::*[weblogic-*",
     "jvm/test_first_start.py::test_same_steps_*[openwire]",
     "jvm/test_providers.py::test_cli_commands_*",
     "jvm/test_providers.py::test_conformance_*[openwire]",
@@ -107,7 +105,9 @@ LONG_RUNS = (
     "jvm/test_providers.py::test_worker_on_sqs_*",
     "jvm/test_qpid_jms.py::*",
     "jvm/vendors/test_vendors.py::*[ibm-javax]",
+    "scenarios/explain/test_sentences.py::test_worker_does_what_each_line_says*",
     "scenarios/interop/*",
+    "scenarios/replicas/test_queues.py::*",
     "scenarios/semantics/test_broker_semantics.py::*",
     "scenarios/semantics/test_embedded_triples.py::test_asyncio_in_memory_*",
     "scenarios/semantics/test_random_walk.py::test_asyncio_*",
@@ -132,14 +132,48 @@ LONG_RUNS = (
 )
 """Patterns of tests that repeat checks at a larger size, on a cluster or through another client, or that check a check."""
 
-JAVA_PROVIDERS = ("core", "ibm_mq", "openmq", "openwire", "qpid_jms", "strict_core", "weblogic", "wildfly")
+ALONE_PARTS = {
+    "alone-scenes": ("acceptance/test_scenes.py::*kill*", "acceptance/test_scenes.py::*-replicas_*"),
+    "alone-replicas": (
+        "scenarios/replicas/*",
+        "amqp/test_order_across_replicas.py::*",
+        "history/test_rolling_update.py::*_elect_*",
+    ),
+    "alone-clusters": ("scenarios/chaos/test_scenes.py::*", "scenarios/partitions/*", "history/redis/test_failover.py::*"),
+    "alone-services": ("scenarios/chaos/test_incidents.py::*", "scenarios/soak/*", "scenarios/subscriptions/*"),
+    "alone-payments": ("scenarios/payments/*",),
+    "alone-rest": (
+        "amqp/test_stream_subscriptions.py::*_despite_kills*",
+        "cli/test_demo.py::test_every_departure_*",
+        "contrib/test_django.py::*_after_kills_and_restarts",
+        "examples/test_billing.py::*_despite_kills_*",
+        "history/sql/test_chaos.py::*",
+        "history/test_chaos_*",
+        "jvm/test_providers.py::test_kills_and_restarts_*",
+        "operations/test_demo_console.py::*",
+        "scenarios/explain/test_real_brokers.py::test_kill_*",
+        "scenarios/interop/test_crash_with_new_history.py::*",
+    ),
+}
+"""Patterns of the scenes that kill workers or elect replicas in real time. On a crowded machine, a worker that stalls looks dead.
+
+A test that ends a process at a fixed point of its program does not depend on time, and is not listed.
+"""
+
+JAVA_PROVIDERS = ("cluster", "core", "ibm_mq", "openmq", "openwire", "qpid_jms", "strict_core", "weblogic", "wildfly")
 PARTS = {
-    "java-scenes": tuple(f"acceptance/test_scenes.py::*[{provider}-*" for provider in JAVA_PROVIDERS),
-    "other-scenes": ("acceptance/*",),
-    "backends": ("amqp/*", "conformance/*", "embedded/*", "jvm/*"),
-    "scenarios": ("scenarios/*",),
-    "histories": ("history/*", "outbox/*", "trigger/*"),
-    "rest": (),
+    **ALONE_PARTS,
+    "long-java-scenes": tuple(f"acceptance/test_scenes.py::*[{provider}-*" for provider in JAVA_PROVIDERS),
+    "long-other-scenes": ("acceptance/*",),
+    "long-cuts-ibm-mq": ("jvm/cuts/*[ibm_mq-*",),
+    "long-cuts-weblogic": ("jvm/cuts/*[weblogic-*",),
+    "long-cuts-classic": ("jvm/cuts/*",),
+    "long-java": ("jvm/*",),
+    "long-backends": ("amqp/*", "conformance/*", "embedded/*"),
+    "long-scenarios": ("scenarios/*",),
+    "long-histories": ("history/*", "outbox/*", "trigger/*"),
+    "long-examples": ("benchmarks/*", "docs/*", "examples/*"),
+    "long-rest": (),
 }
 """Patterns that divide the long tests. A test belongs to the first part that matches it, or else to the rest."""
 
@@ -164,7 +198,7 @@ def is_repetition(test_id: str, all_ids: set[str]) -> bool:
 
 
 def part_of(test_id: str) -> str:
-    return next((part for part, patterns in PARTS.items() if matches(test_id, patterns)), "rest")
+    return next((part for part, patterns in PARTS.items() if matches(test_id, patterns)), "long-rest")
 
 
 def sample_indexes(cases: int, size: int) -> set[int]:
@@ -173,13 +207,27 @@ def sample_indexes(cases: int, size: int) -> set[int]:
     return {number * step % cases for number in range(min(size, cases))}
 
 
+def outside_long_sample(test_ids: Iterable[str]) -> set[str]:
+    """Return the cases that the plain run leaves out. Each test begins its sample elsewhere, so that all stores occur."""
+    cases_by_test = defaultdict(list)
+    for test_id in sorted(test_ids):
+        if not matches(test_id, WITH_EVERY_CASE):
+            cases_by_test[test_id.partition("[")[0]].append(test_id)
+    left_out = set()
+    for test, cases in cases_by_test.items():
+        start = zlib.crc32(test.encode())
+        sample = {cases[(start + index) % len(cases)] for index in sample_indexes(len(cases), LONG_SAMPLE)}
+        left_out |= set(cases) - sample
+    return left_out
+
+
 def is_expensive(item: pytest.Item) -> bool:
     return bool(item.get_closest_marker("real") or item.get_closest_marker("slow"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", choices=list(PARTS), help="run only this part of the long tests")
-    parser.addoption("--all-cases", action="store_true", help="count all cases of a test that is marked slow_except as quick")
+    parser.addoption("--all-cases", action="store_true", help="take no sample of a test's cases")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -193,7 +241,7 @@ def pytest_pycollect_makeitem(collector: pytest.Collector) -> Generator[None, ob
         for index, case in enumerate(cases):
             if index not in sample:
                 case.add_marker(pytest.mark.slow)
-                case.stash[IS_OUTSIDE_SAMPLE] = True
+                case.add_marker(pytest.mark.full)
     return items
 
 
@@ -208,11 +256,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.option.markexpr == QUICK:
         return
-    expensive = {item.nodeid: item for item in items if is_expensive(item) and IS_OUTSIDE_SAMPLE not in item.stash}
+    expensive = {item.nodeid: item for item in items if is_expensive(item)}
     all_ids = set(expensive)
     for test_id, item in expensive.items():
         item.extra_keyword_matches.update(SELECTABLE_FIXTURES.intersection(item.fixturenames))
-        if is_repetition(test_id, all_ids):
+        if is_repetition(test_id, all_ids) or not SECOND_BROKERS.isdisjoint(item.fixturenames):
             item.add_marker(pytest.mark.full)
+        if part_of(test_id) in ALONE_PARTS:
+            item.add_marker(pytest.mark.alone)
+    if not config.getoption("all_cases", False):
+        for test_id in outside_long_sample(test_id for test_id, item in expensive.items() if not item.get_closest_marker("full")):
+            expensive[test_id].add_marker(pytest.mark.full)
     if part := config.getoption("part", None):
         items[:] = [item for item in items if part_of(item.nodeid) == part]

@@ -38,7 +38,7 @@ def _scan_for(test_file: Path) -> None:
 def _prepare_hypothesis() -> None:
     """Draw enough values that Hypothesis uses a constant of the source for one of them, and builds its Unicode tables."""
 
-    @settings(max_examples=5, database=None, derandomize=True)
+    @settings(max_examples=5)
     @given(st.lists(st.integers(), min_size=50, max_size=50), st.text())
     def draw(numbers: list[int], text: str) -> None:
         pass

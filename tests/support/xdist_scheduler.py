@@ -27,6 +27,8 @@ Broker tests mostly wait, so these groups and Artemis run in parallel.
 """
 SWEEPS = "tests/jvm/cuts/"
 """The folder whose tests are assigned singly, because a full sweep takes many minutes."""
+SCENES = "tests/acceptance/test_scenes.py"
+"""The file whose tests are grouped by their provider, which is their first parameter."""
 
 
 class IndexedCollection(list[str]):
@@ -80,6 +82,8 @@ class BrokerGroupScheduling(LoadFileScheduling):
         path = nodeid.split("::", 1)[0]
         if path.startswith(SWEEPS):
             return nodeid
+        if path == SCENES:
+            return nodeid.rpartition("-")[0]
         if (kind := self._kind_of(path)) != "broker":
             return kind or path
         return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")

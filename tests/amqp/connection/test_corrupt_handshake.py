@@ -23,6 +23,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, symbol, symbols, text, uint
 from tests.support.amqp.connection_errors import QUOTED, SECRET, refused, responds_with, server
 from tests.support.amqp.peer import Peer
+from tests.support.seeds import seeds
 
 
 def frame(kind: int, body: bytes) -> bytes:
@@ -83,7 +84,7 @@ def _no_secret_in_any_record(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.parametrize("how", [cut, flipped, stuffed, oversized, undersized, confused])
 @pytest.mark.slow
 def test_corrupt_handshake_raises_within_timeout(

@@ -61,6 +61,7 @@ from tests.support.amqp.peer import (
     grant,
 )
 from tests.support.amqp.transport import QUEUE, Client, wait_for
+from tests.support.seeds import seeds
 from tests.support.waiting import TIMEOUT, wait_until
 
 Connect = Callable[..., Client]
@@ -943,7 +944,7 @@ def test_non_ascii_destination_name_is_sent_unchanged(peer: Peer, connect: Conne
     assert peer.last.frames_of(ATTACH)[0][6].value[0] == "größe/ä b"
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.slow_except(6)
 def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, seed: int) -> None:
     """After a frame with random bytes or a wrong size, the loss is reported once and no call blocks."""

@@ -325,7 +325,7 @@ def run(url: str, steps: list[Any]) -> None:
         close_broker(traffic.client.broker)
 
 
-PROFILE = settings(derandomize=True, database=None, deadline=None, print_blob=True, suppress_health_check=list(HealthCheck))
+PROFILE = settings(suppress_health_check=list(HealthCheck))
 STEPS = st.lists(st.integers(0, 4).flatmap(lambda roll: CALL if roll < 3 else TRAFFIC), min_size=CALLS, max_size=CALLS)
 
 

@@ -19,6 +19,7 @@ from jmsclient.worker.definition import TriggerSettings
 from tests.scenarios.simulation.faults import FAULTS
 from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.settings import COMMON, EXEMPT, FEATURES, RARE_PAIRS
+from tests.support.seeds import SEED
 
 ROOT = Path(__file__).parents[3]
 SCHEDULES, SCHEDULES_PER_TEST = 3000, 500
@@ -55,7 +56,7 @@ def test_seed_gives_same_trace_regardless_of_earlier_schedules() -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("first", range(0, SCHEDULES, SCHEDULES_PER_TEST))
 def test_random_schedules_violate_no_invariant(first: int) -> None:
-    assert_no_violation(simulate("--first", first, "--schedules", SCHEDULES_PER_TEST))
+    assert_no_violation(simulate("--first", SEED + first, "--schedules", SCHEDULES_PER_TEST))
 
 
 @pytest.mark.slow

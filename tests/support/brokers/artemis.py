@@ -125,6 +125,8 @@ def artemis_classpath() -> str:
 class EmbeddedArtemis(Broker):
     """An Artemis process, whose settings and users a subclass passes to `configure`."""
 
+    dead_letter_queues = ("DLQ", "ExpiryQueue")
+
     def configure(self, settings: str, *users: str) -> None:
         """Write the broker's files. The first user has the role `amq`, and each of `users` has the role of the same name."""
         self.classpath = artemis_classpath()

@@ -19,6 +19,7 @@ RESTRICTED_USER, CLERK = "poor", "clerk"
 
 class BrokerJ(Broker):
     name = "broker-j"
+    dead_letter_queues = ("DLQ",)
 
     def prepare(self) -> None:
         need("java")

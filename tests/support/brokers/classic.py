@@ -18,6 +18,7 @@ def classic_classpath() -> str:
 
 class Classic(Broker):
     name = "classic"
+    dead_letter_queues = ("ActiveMQ.DLQ",)
 
     def prepare(self) -> None:
         self.classpath = classic_classpath()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from tests.support.brokers.rabbitmq import RabbitMQ
 from tests.support.brokers.rabbitmq4 import RabbitMQ4
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
 from tests.support.brokers.shipped import ShippedArtemis, ShippedClassic
+from tests.support.isolation import reset_after_each_test
 
 __all__ = [
     "artemis", "artemis_url", "broker_j", "broker_j_url", "classic", "classic_url", "rabbitmq", "rabbitmq4", "rabbitmq4_url",
@@ -43,52 +45,59 @@ def started(kind: Any, factory: pytest.TempPathFactory, **options: Any) -> Itera
         broker.stop()
 
 
-@pytest.fixture(scope="session")
-def artemis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """An ActiveMQ Artemis broker for this test run. A test that kills the broker must restart it."""
-    yield from started(Artemis, tmp_path_factory)
+def shared(kind: Any, request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Start a broker for several tests. Each finds it running, and its dead letter queues empty."""
+    with contextmanager(started)(kind, request.getfixturevalue("tmp_path_factory")) as broker:
+        reset_after_each_test(request, broker.reset)
+        yield broker
 
 
 @pytest.fixture(scope="session")
-def broker_j(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def artemis(request: pytest.FixtureRequest) -> Iterator[Broker]:
+    """An ActiveMQ Artemis broker for this test run."""
+    yield from shared(Artemis, request)
+
+
+@pytest.fixture(scope="session")
+def broker_j(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """A Qpid Broker-J broker for this test run."""
-    yield from started(BrokerJ, tmp_path_factory)
+    yield from shared(BrokerJ, request)
 
 
 @pytest.fixture(scope="session")
-def classic(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def classic(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """An ActiveMQ Classic broker for this test run."""
-    yield from started(Classic, tmp_path_factory)
+    yield from shared(Classic, request)
 
 
 @pytest.fixture(scope="session")
-def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def rabbitmq(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """A RabbitMQ 3 broker with the AMQP 1.0 plugin for this test run."""
-    yield from started(RabbitMQ, tmp_path_factory)
+    yield from shared(RabbitMQ, request)
 
 
 @pytest.fixture(scope="session")
-def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def rabbitmq4(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """A RabbitMQ 4 broker for this test run."""
-    yield from started(RabbitMQ4, tmp_path_factory)
+    yield from shared(RabbitMQ4, request)
 
 
 @pytest.fixture(scope="session")
-def rabbitmq42(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def rabbitmq42(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """A single RabbitMQ 4.2 node without plugins for this test run."""
-    yield from started(RabbitMQ42, tmp_path_factory)
+    yield from shared(RabbitMQ42, request)
 
 
 @pytest.fixture(scope="session")
-def shipped_artemis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def shipped_artemis(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """An ActiveMQ Artemis broker with its maker's settings, for this test run."""
-    yield from started(ShippedArtemis, tmp_path_factory)
+    yield from shared(ShippedArtemis, request)
 
 
 @pytest.fixture(scope="session")
-def shipped_classic(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def shipped_classic(request: pytest.FixtureRequest) -> Iterator[Broker]:
     """An ActiveMQ Classic broker with its maker's settings, for this test run."""
-    yield from started(ShippedClassic, tmp_path_factory)
+    yield from shared(ShippedClassic, request)
 
 
 def url_of(name: str, request: pytest.FixtureRequest) -> str:

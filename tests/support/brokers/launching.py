@@ -23,6 +23,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from jmsclient import InvalidDestinationError, connect
 from tests.support import versions
 
 USER = "tester"
@@ -128,6 +129,8 @@ class Broker(ABC):
     """A broker process. A session fixture creates it, and tests share it but use their own queues."""
 
     name: str
+    dead_letter_queues: tuple[str, ...] = ()
+    """The queues to which the broker moves the rejected and expired messages of all other queues."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -189,6 +192,17 @@ class Broker(ABC):
                 os.killpg(self._process.pid, signal.SIGKILL)
                 self._process.wait(20)
             self._process = None
+
+    def reset(self) -> None:
+        """Start or thaw the broker if a test has left it killed or frozen, and delete the dead letters."""
+        if self._process is None or self._process.poll() is not None:
+            self.start()
+        self.send_signal(signal.SIGCONT)
+        if self.dead_letter_queues:
+            with connect(f"{self.url}?declare=no") as connection, connection.create_session() as session:
+                for queue in self.dead_letter_queues:
+                    with suppress(InvalidDestinationError), session.create_consumer(queue) as consumer:  # it may not exist yet
+                        list(iter(consumer.receive_no_wait, None))
 
     def store_declarations(self) -> None:  # noqa: B027  # most brokers need no action
         """Make the queues declared so far survive a `kill`."""

@@ -33,6 +33,7 @@ _DEVICES = {"null": (1, 3), "random": (1, 8), "urandom": (1, 9)}
 
 class RabbitMQ4(RabbitMQ):
     name = "rabbitmq4"
+    dead_letter_queues = ("DLQ",)
 
     def prepare(self) -> None:
         self._release = _unpacked_release()

@@ -22,6 +22,7 @@ class RabbitMQ42(RabbitMQ):
     """One node. `plugins` are enabled, and `config` is appended to its rabbitmq.conf."""
 
     name = "rabbitmq42"
+    dead_letter_queues = ("DLQ",)
 
     def __init__(self, folder: Path, *, plugins: Sequence[str] = (), config: str = "", schedulers: int = 2) -> None:
         super().__init__(folder)

@@ -76,6 +76,7 @@ class ShippedClassic(ShippedBroker):
     """Classic as its `activemq.xml` configures it, with the connectors for AMQP and STOMP enabled. It accepts any login."""
 
     name = "shipped_classic"
+    dead_letter_queues = ("ActiveMQ.DLQ",)
     java_scheme = "openwire"
     java_client = OPENWIRE_CLIENT
 

@@ -22,6 +22,7 @@ import pytest
 
 from jmsclient.errors import JmsClientError
 from tests.support.random_cases import tries
+from tests.support.seeds import seeds
 
 T = TypeVar("T")
 SECONDS = float(os.environ.get("JMSCLIENT_TEST_FUZZ_SECONDS") or 0)
@@ -76,7 +77,7 @@ def _input_numbers(inputs: int) -> Iterator[int]:
         while time.monotonic() < end:
             yield numbers.getrandbits(48)
     else:
-        yield from range(tries(inputs))
+        yield from seeds(tries(inputs))
 
 
 @contextmanager

@@ -117,6 +117,19 @@ class MariadbServer:
         self.crash()
         self.start()
 
+    def reset(self) -> None:
+        """Start or resume the server if a test has left it stopped or paused, and delete the tables."""
+        if self.process.poll() is not None:
+            self.start()
+        self.resume()
+        with connect(self.url.removesuffix("test"), autocommit=True) as connection, connection.cursor() as cursor:
+            cursor.execute("SELECT id FROM information_schema.processlist WHERE db = 'test'")
+            for (session,) in cursor.fetchall():  # an open transaction would hold up the deletion
+                with contextlib.suppress(import_module(DRIVER).Error):  # the session has ended meanwhile
+                    cursor.execute(f"KILL {session}")
+            cursor.execute("DROP DATABASE test")
+            cursor.execute("CREATE DATABASE test")
+
     def pause(self) -> None:
         self.process.send_signal(signal.SIGSTOP)
 

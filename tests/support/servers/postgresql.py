@@ -123,6 +123,16 @@ class PostgresqlServer:
         self.crash()
         self.start()
 
+    def reset(self) -> None:
+        """Start or resume the server if a test has left it stopped or paused, and delete the tables."""
+        if self.process.poll() is not None:
+            self.start()
+        self.resume()
+        self.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'relation' AND pid <> pg_backend_pid();"
+            "DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC"
+        )
+
     def pause(self) -> None:
         self._signal_all(signal.SIGSTOP)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import redis
 
+from tests.support.brokers.launching import die_with_parent
 from tests.support.environment import free_port
 from tests.support.waiting import wait_until
 
@@ -53,7 +54,7 @@ class RedisServer:
         has_data = any(self.folder.glob("appendonly*")) or any(self.folder.glob("*.rdb"))
         log = (self.folder / "log.txt").open("ab")
         with log:
-            self.process = subprocess.Popen(self._command, stdout=log, stderr=log)
+            self.process = subprocess.Popen([*die_with_parent(), *self._command], stdout=log, stderr=log)
         end = time.monotonic() + START_TIMEOUT
         while time.monotonic() < end and self.process.poll() is None:
             with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1) as connection:
@@ -73,6 +74,9 @@ class RedisServer:
     def restart(self) -> None:
         self.stop()
         self.start()
+
+    def reset(self) -> None:
+        self.execute("FLUSHALL")
 
     def pause(self) -> None:
         assert self.process is not None

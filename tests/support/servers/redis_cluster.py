@@ -8,12 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support.environment import free_port
+from tests.support.isolation import reset_after_each_test
 from tests.support.servers.redis import RedisServer, retry_until
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServer]]:
-    """Yield the three nodes of a running cluster."""
+def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServer]]:
+    """Yield the three nodes of a running cluster, which each test finds empty."""
     folder = tmp_path_factory.mktemp("cluster")
     with ExitStack() as running:
         nodes = []
@@ -35,6 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServ
                 )
             )
             retry_until(lambda node=node: node.execute("CLUSTER", "NODES").count(b"connected") == 3)
+        reset_after_each_test(request, lambda: [node.reset() for node in nodes])
         yield nodes
 
 

@@ -99,6 +99,7 @@ def test_message_is_in_doubt_if_anyio_delays_the_cancellation_until_its_thread_e
     assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
 
 
+@pytest.mark.leaves_running("AnyIO keeps an idle thread for ten seconds")
 def test_message_is_retried_if_its_handler_times_out_before_anyio_gives_it_a_thread(jms):
     limiters, ran = [], []
 

@@ -29,6 +29,7 @@ from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from jmsclient.transport.contract import Verb
 from jmsclient.transport.registry import parse_url
 from tests.support.random_cases import tries
+from tests.support.seeds import seeds
 from tests.support.trigger.deferred import advance_while_held
 from tests.support.waiting import wait_until
 
@@ -127,7 +128,7 @@ def send_orders(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], 
 
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("settings", [{}, {"batch": 3}, {"micro_batch": 3}, {"concurrency": 1}, {"prefetch": 9}], ids=str)
-@pytest.mark.parametrize("seed", range(tries(3)))
+@pytest.mark.parametrize("seed", seeds(tries(3)))
 @pytest.mark.slow
 def test_key_order_is_kept_despite_random_failures(
     url: str,

@@ -27,6 +27,7 @@ from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock, ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
 from tests.support.random_cases import tries
+from tests.support.seeds import seeds
 
 Q, OUT, ERRORS = "queue:///orders", "queue:///invoices", "queue:///errors"
 T = "book"
@@ -253,7 +254,7 @@ def running_clock(clock: ManualClock) -> Iterator[None]:
         thread.join()
 
 
-@pytest.mark.parametrize("seed", range(RUNS))
+@pytest.mark.parametrize("seed", seeds(RUNS))
 @pytest.mark.slow
 def test_message_runs_once_or_is_in_doubt_despite_random_faults(
     clock: ManualClock, with_manual_clock: WithManualClock, seed: int
