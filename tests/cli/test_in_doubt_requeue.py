@@ -74,6 +74,13 @@ def test_list_shows_decided_messages_open_joins_and_unsent_messages(jmsclient, s
     assert "unsent messages" in result.stderr
 
 
+def test_dry_run_does_not_requeue_a_named_message(jmsclient, store):
+    park(store, "parked")
+    by_id = ["parked" if word == "--all" else word for word in REQUEUE]
+    assert (jmsclient(*by_id, "--dry-run").returncode, waiting("orders")) == (0, [])
+    assert (jmsclient(*by_id).returncode, waiting("orders")) == (0, ["parked"])
+
+
 def test_requeued_messages_leave_the_history_and_a_later_worker_runs_them(jmsclient, store):
     for key in ("parked", "new", "duplicate"):
         park(store, key)

@@ -2,7 +2,9 @@
 
 import json
 import logging
+import sqlite3
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -284,3 +286,14 @@ def test_correction_is_parked_after_an_operator_discarded_the_failed_message(ord
     orders.decide("duplicate")
     orders.run(FAULTY, CORRECTED)
     assert orders.parked() == [("id_reused", CORRECTED)]
+
+
+def test_dead_letter_does_not_run_after_its_correction_although_its_entry_had_expired(orders, tmp_path):
+    orders.run(FAULTY, CORRECTED)
+    with closing(sqlite3.connect(tmp_path / "history.db")) as database, database:
+        assert database.execute("DELETE FROM entries WHERE outcome = 'dead_lettered'").rowcount == 1
+    orders.decide("new")
+    with orders.connection.create_session() as session:
+        letter = session.create_consumer("failed").receive(TIMEOUT)
+    orders.run(letter)
+    assert orders.runs_of_key() == [FAULTY, CORRECTED]

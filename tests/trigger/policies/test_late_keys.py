@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from jmsclient import Queue, Worker, connect
-from jmsclient.history import open_history
+from jmsclient.history import Complete, open_history
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from jmsclient.operations.dead_letters import park_for_trigger, peek_messages, record_of
 from jmsclient.trigger.pipeline import parked
@@ -88,3 +88,11 @@ def test_message_stays_a_dead_letter_while_its_resend_is_one(shop):
     shop.retry()
     wait_until(lambda: shop.runs or shop.count("dead_lettered") == 3)
     assert (shop.runs, sorted(shop.reasons())) == ([], ["handler_failed", "no_key"])
+
+
+def test_message_stays_a_dead_letter_if_its_resend_was_given_up(shop):
+    shop.key_field = "id"
+    shop.history.exchange([Complete(trigger="book", id="17", source="key", token="resend", outcome="given_up")])
+    shop.retry()
+    wait_until(lambda: shop.runs or shop.count("duplicate") or shop.count("dead_lettered") == 2)
+    assert (shop.runs, shop.reasons()) == ([], ["no_key"])
