@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
+from jmsclient.clock import monotonic
 from jmsclient.errors import MessageFormatError
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.notices import HEARTBEATS, Notice
@@ -20,6 +21,10 @@ from jmsclient.trigger.state.origins import SelectorCheck
 
 MAX_READ = 200
 """The number of decided messages, oldest first, that one search reads."""
+STANDSTILL = 60.0
+"""The seconds for which other workers must have taken none of the messages. A rate limit or an order key slows down a worker
+that looks idle.
+"""
 
 
 class UnmatchedMessages:
@@ -32,6 +37,8 @@ class UnmatchedMessages:
         self._record = record
         self._is_excluded: dict[tuple[str, str, str | None], bool] = {}
         """The last search's results by id, source and decision, so that each envelope is fetched once."""
+        self._unchanged_since = 0.0
+        """The time at which the first excluded message appeared, or one of them was last taken."""
 
     def find(self) -> list[ParkedMessage]:
         """Return the messages as they are listed. Raises HistoryUnavailableError."""
@@ -42,6 +49,9 @@ class UnmatchedMessages:
         }
         known = self._is_excluded
         self._is_excluded = {key: known[key] if key in known else self._excludes(parked) for key, parked in untaken.items()}
+        excluded_before = {key for key, is_excluded in known.items() if is_excluded}
+        if not excluded_before or not excluded_before.issubset(untaken):
+            self._unchanged_since = monotonic()
         excluded = [parked for key, parked in untaken.items() if self._is_excluded[key]]
         return self._without_other_workers(excluded) if excluded else []
 
@@ -52,11 +62,13 @@ class UnmatchedMessages:
         return False
 
     def _without_other_workers(self, excluded: list[ParkedMessage]) -> list[ParkedMessage]:
-        """Leave out the messages whose receiving process still runs, and all while another worker is suspended or busy."""
+        """Leave out the messages whose receiving process still runs, and all while another worker may yet take them."""
         board = self._history.notices
         if board is None or self._record is None:
             return excluded
         others = self._record.other_processes(read_facts(board)[self._trigger])
+        if others and monotonic() - self._unchanged_since < STANDSTILL:
+            return []
         if others and any(self._shows_delay(heartbeat, others) for heartbeat in board.read(HEARTBEATS)):
             return []
         return [parked for parked in excluded if parked.owner not in others]

@@ -6,12 +6,14 @@ import threading
 import pytest
 
 from jmsclient import InDoubtError, Worker, WorkerOptions, connect
-from jmsclient.exporters import gauges
-from jmsclient.history import open_history, parked_status
+from jmsclient.exporters import gauges, unmatched_messages
+from jmsclient.history import Claim, open_history, parked_status
 from jmsclient.history.notices import HEARTBEATS
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode, replace_origin
+from jmsclient.testing import ManualClock
 from jmsclient.trigger.pipeline import parked
+from jmsclient.worker import status
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-34")
@@ -27,10 +29,10 @@ class Regions:
         self.may_return = threading.Event()
         self.may_return.set()
 
-    def worker(self, selector, heartbeat_interval=None):
+    def worker(self, selector, heartbeat_interval=None, **settings):
         worker = Worker(self.url, history=self.history, options=WorkerOptions(heartbeat_interval=heartbeat_interval))
 
-        @worker.trigger("orders", name="book", selector=selector)
+        @worker.trigger("orders", name="book", selector=selector, **settings)
         def book():
             assert self.may_return.wait(TIMEOUT)
             raise InDoubtError("the bank did not answer")
@@ -41,12 +43,12 @@ class Regions:
         with connect(self.url) as connection:
             connection.send("orders", "tea", properties={"uuid": key, "region": "west"})
 
-    def park_by_an_ended_worker(self):
+    def park_by_an_ended_worker(self, key="1"):
         envelope = replace_origin(COPY, {"selector": WEST, "broker": []})
-        self.history.park("book", "1", source="uuid", token="t", envelope=envelope, reason="handler")
+        self.history.park("book", key, source="uuid", token="t", envelope=envelope, reason="handler")
 
-    def decide(self):
-        self.history.decide("book", "1", "new", "ada", source="uuid")
+    def decide(self, key="1"):
+        self.history.decide("book", key, "new", "ada", source="uuid")
 
     def suspend(self, worker):
         worker.triggers["book"].suspend()
@@ -65,6 +67,7 @@ class Regions:
 def regions(tmp_path, monkeypatch):
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.02)
     monkeypatch.setattr(parked_status, "UNTAKEN_AGE", -1.0)
+    monkeypatch.setattr(unmatched_messages, "STANDSTILL", 0.0)
     monkeypatch.setattr(gauges, "REFRESH_INTERVAL", 0)
     monkeypatch.setattr(gauges, "QUERY_TIMEOUT", TIMEOUT)
     with open_history(f"sqlite:{tmp_path}/history.db") as history:
@@ -112,6 +115,38 @@ def test_message_of_a_suspended_or_busy_worker_raises_no_alert(regions, selector
         counts = needing_person(own), needing_person(other), len(regions.history.decided("book"))
         regions.may_return.set()
     assert counts == (0, 0, 1)
+
+
+def test_message_raises_no_alert_while_a_long_call_of_a_concurrent_worker_may_hold_its_order_key(regions, monkeypatch):
+    monkeypatch.setattr(status, "LONG_RUN_THRESHOLD", 0.0)
+    regions.park_by_an_ended_worker()
+    with regions.worker(WEST, 0.02, concurrency=2, order_by="region") as own, regions.worker(EAST) as other:
+        regions.occupy(own)
+        wait_until(lambda: any(trigger["long_runs"] for trigger in regions.heartbeats()))
+        regions.decide()
+        count = needing_person(other)
+        regions.may_return.set()
+    assert count == 0
+
+
+def test_backlog_raises_no_alert_until_another_worker_has_taken_none_of_it_for_a_minute(regions, monkeypatch):
+    clock = ManualClock()
+    monkeypatch.setattr(unmatched_messages, "monotonic", clock.monotonic)
+    monkeypatch.setattr(unmatched_messages, "STANDSTILL", 60.0)
+    with regions.worker(EAST) as worker, regions.worker(EAST):
+        assert needing_person(worker) == 0
+        clock.advance(100)
+        for key in "123":
+            regions.park_by_an_ended_worker(key)
+            regions.decide(key)
+        counts = [needing_person(worker)]
+        clock.advance(50)
+        [reply] = regions.history.exchange([Claim(trigger="book", id="1", source="uuid", token="west", lease=600.0, decided=True)])
+        assert reply.done  # a worker with a rate limit has taken one message, and looks idle again
+        for _ in range(3):
+            counts.append(needing_person(worker))
+            clock.advance(50)
+    assert counts == [0, 0, 0, 2]
 
 
 def test_message_raises_no_alert_while_the_worker_that_parked_it_runs_without_heartbeats(regions):
