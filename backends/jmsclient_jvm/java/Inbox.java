@@ -5,9 +5,14 @@ import java.util.ArrayDeque;
 
 /** A MessageListener from which MessageReader receives. It blocks the client's thread while no more messages are wanted. */
 public final class Inbox {
+    /** How long the listener blocks for a close that is not seen to wait, as when it reads from a socket. */
+    private static final long MAX_CLOSE_START_NANOSECONDS = 250_000_000;
+
     private final ArrayDeque<Object> messages = new ArrayDeque<>();
     private int wanted;
     private boolean isClosed;
+    private Thread closingThread;
+    private long closeStartedAt;
 
     /** Returns an instance of the provider's MessageListener interface. */
     public Object listener(Class<?> api) {
@@ -23,6 +28,21 @@ public final class Inbox {
     public synchronized void close() {
         isClosed = true;
         notifyAll();
+    }
+
+    /**
+     * Returns an object that closes the consumer and this inbox. The listener blocks until the consumer's close waits for it,
+     * because the client would otherwise fetch further messages from the queue.
+     */
+    public AutoCloseable closerOf(AutoCloseable consumer) {
+        return () -> {
+            beginClose();
+            try {
+                consumer.close();
+            } finally {
+                close();
+            }
+        };
     }
 
     public synchronized boolean isEmpty() {
@@ -41,6 +61,20 @@ public final class Inbox {
     private synchronized void add(Object message) throws InterruptedException {
         messages.add(message);
         notifyAll();
-        while (!isClosed && !messages.isEmpty() && messages.size() >= wanted) wait();
+        while (!isClosed && !messages.isEmpty() && messages.size() >= wanted) {
+            if (closingThread == null) wait();
+            else if (isCloseUnderWay()) close();
+            else wait(1);
+        }
+    }
+
+    private synchronized void beginClose() {
+        closingThread = Thread.currentThread();
+        closeStartedAt = System.nanoTime();
+        notifyAll();
+    }
+
+    private boolean isCloseUnderWay() {
+        return closingThread.getState() != Thread.State.RUNNABLE || System.nanoTime() - closeStartedAt > MAX_CLOSE_START_NANOSECONDS;
     }
 }

@@ -1,11 +1,13 @@
 """IBM's own read ahead, which `persistence=NON` turns on, on the IBM MQ double. Its counters show that its buffer is used."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import jpype
 import pytest
 
 from jmsclient import ConsumerOptions, connect, events
+from jmsclient_jvm.context import JvmContext
 from tests.jvm.ibm_mq.feed import CLIENT_BUFFER, PRICES, WINDOW, Reader, put_prices, source
 from tests.jvm.ibm_mq.fixtures import QUICK_URL, put, take_texts
 from tests.jvm.ibm_mq.scenes import play_through_client_buffer
@@ -70,6 +72,20 @@ def test_stop_runs_or_reports_every_message_of_the_clients_buffer(client_buffer,
     else:
         assert len(reader.seen) <= 3
     assert kind == "concurrent" or reader.seen == sorted(reader.seen)
+
+
+@pytest.mark.rule("RA-16")
+def test_delayed_close_takes_no_further_messages_from_the_queue(session, client_buffer, monkeypatch):
+    def close_late(context, consumer, original=JvmContext.close_consumer):
+        time.sleep(1)  # stands for a wait for the GIL or a processor
+        original(context, consumer)
+
+    put_prices()
+    consumer = session.create_consumer(source("DELIVER_CURRENT"), options=ConsumerOptions(read_ahead_messages=WINDOW))
+    assert consumer.receive(TIMEOUT).text == PRICES[0]
+    monkeypatch.setattr(JvmContext, "close_consumer", close_late)
+    assert consumer.close().discarded == CLIENT_BUFFER
+    assert take_texts("PRICES") == PRICES[1 + CLIENT_BUFFER :]
 
 
 @pytest.mark.rule("RA-16")
