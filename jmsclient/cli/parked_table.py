@@ -54,7 +54,8 @@ def print_parked(listed: Iterable[Listed], *, decided: bool) -> None:
 
 def _cells(message: ParkedMessage, prospect: Prospect, decided: bool) -> list[str]:
     trigger = display_trigger(message.trigger)
-    cells = [trigger, message.id, message.reason, str(message.delivery_count), f"{message.age:.0f} s", str(message.copies)]
+    count = str(message.delivery_count) if message.delivery_count >= 0 else ""
+    cells = [trigger, message.id, message.reason, count, f"{message.age:.0f} s", str(message.copies)]
     if decided:
         cells += [message.decision, message.decided_by or "", f"{message.decided:.0f} s"] if message.decision else [""] * 3
     clauses = [prospect.text, prospect.lookup_answer and f"its lookup {prospect.lookup_answer}"]

@@ -67,8 +67,10 @@ def test_list_shows_decided_messages_open_joins_and_unsent_messages(jmsclient, s
     )
     store.exchange([Complete(trigger=ORDERS, id="done", token="t", outgoing=[Outgoing(ORDERS, "", envelope)])])
     hints = jmsclient("in-doubt", "list", *HISTORY).stderr
-    for kind in ("decided messages", "open joins", "unsent messages"):
+    for kind in ("decided messages", "unsent messages"):
         assert f"{kind} that wait in the history for a worker: 1;" in hints
+    assert "open joins that wait in the history for further messages: 1;" in hints
+    assert "-1" not in jmsclient("in-doubt", "list", "--all", *HISTORY).stdout.split()
     result = jmsclient("in-doubt", "list", "--all", "--format=json", *HISTORY)
     assert [row["id"] for row in json_lines(result.stdout)] == ["open", "decided"]
     assert "unsent messages" in result.stderr
