@@ -11,6 +11,7 @@ from jmsclient.exporters.totals import HasTriggers
 from jmsclient.exporters.unmatched_messages import UnmatchedMessages
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.trigger.reruns.counts import parked_counts
+from jmsclient.trigger.reruns.scope import rerun_scope
 from jmsclient.trigger.reruns.watch import RerunWatch
 from jmsclient.trigger.running import RunningTrigger
 
@@ -60,7 +61,9 @@ def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
     with _lock:
         if trigger not in _queries:
             name = trigger.declaration.name
-            unmatched = UnmatchedMessages(history, name, trigger.declaration.selector, trigger.record)
+            unmatched = UnmatchedMessages(
+                history, name, trigger.declaration.selector, trigger.record, rerun_scope(trigger.declaration)
+            )
             query = partial(_in_doubt, history, name, trigger.reruns, unmatched)
             _queries[trigger] = CachedQuery(query, max_age=REFRESH_INTERVAL, thread_name="jmsclient-gauges")
         return _queries[trigger].refresh()
@@ -72,9 +75,10 @@ def _in_doubt(history: DocumentHistory, trigger: str, watch: RerunWatch | None, 
     oldest = max([undecided.oldest, *(parked.age for parked in left_over)])
     if (counts := parked_counts(undecided.messages, watch)) is None:  # the worker has just started
         return {"in_doubt.oldest": oldest}
+    decided = sum(not parked.abandoned for parked in left_over)  # an abandoned run is among the undecided messages
     return {
-        "in_doubt.messages": counts.in_doubt + len(left_over),
+        "in_doubt.messages": counts.in_doubt + decided,
         "in_doubt.oldest": oldest,
-        "in_doubt.needing_person": counts.needing_person + len(left_over),
+        "in_doubt.needing_person": min(counts.needing_person + len(left_over), counts.in_doubt + decided),
         "in_doubt.followers": counts.followers,
     }

@@ -1,4 +1,4 @@
-"""Finds the decided messages that no worker will take, because the trigger's selector has changed since they were parked (TR-34).
+"""Finds the decided messages and killed reruns that no worker will take, because the selector has changed (TR-34).
 
 Workers with other selectors may share the trigger, and nothing records the selector of each. So a worker reports only the untaken
 messages that its own selector excludes, and only if no other worker's delay can explain them.
@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from itertools import islice
+from typing import TypeAlias
 
 from jmsclient.clock import monotonic
 from jmsclient.errors import MessageFormatError
 from jmsclient.history.document_history import DocumentHistory
 from jmsclient.history.notices import HEARTBEATS, Notice
-from jmsclient.history.parked_status import list_untaken
+from jmsclient.history.parked_status import ParkedStatus, is_overdue, status_of
 from jmsclient.history.results import ParkedMessage
 from jmsclient.history.trigger_records import TriggerRecord, read_facts
 from jmsclient.message.envelope import decode
+from jmsclient.trigger.reruns.outlook import is_taken_over
+from jmsclient.trigger.reruns.scope import RerunScope
 from jmsclient.trigger.state.origins import SelectorCheck
 
 MAX_READ = 200
@@ -25,18 +29,22 @@ STANDSTILL = 60.0
 """The seconds for which other workers must have taken none of the messages. A rate limit or an order key slows down a worker
 that looks idle.
 """
+_Key: TypeAlias = tuple[str, str, str | None, int]
 
 
 class UnmatchedMessages:
     """Searches for one trigger. One thread at a time may use it."""
 
-    def __init__(self, history: DocumentHistory, trigger: str, selector: str | None, record: TriggerRecord | None) -> None:
+    def __init__(
+        self, history: DocumentHistory, trigger: str, selector: str | None, record: TriggerRecord | None, scope: RerunScope
+    ) -> None:
         self._history = history
         self._trigger = trigger
         self._selector = SelectorCheck(selector)
         self._record = record
-        self._is_excluded: dict[tuple[str, str, str | None], bool] = {}
-        """The last search's results by id, source and decision, so that each envelope is fetched once."""
+        self._scope = scope
+        self._is_excluded: dict[_Key, bool] = {}
+        """The last search's results by id, source, decision and attempt, so that each envelope is fetched once."""
         self._unchanged_since = 0.0
         """The time at which the first excluded message appeared, or one of them was last taken."""
 
@@ -44,9 +52,8 @@ class UnmatchedMessages:
         """Return the messages as they are listed. Raises HistoryUnavailableError."""
         if not self._selector.text:
             return []
-        untaken = {
-            (each.id, each.source, each.decision): each for each in list_untaken(self._history, self._trigger, limit=MAX_READ)
-        }
+        decided = islice(self._history.list_parked(self._trigger, decided=True), MAX_READ)
+        untaken = {(each.id, each.source, each.decision, each.attempt): each for each in decided if self._awaits_worker(each)}
         known = self._is_excluded
         self._is_excluded = {key: known[key] if key in known else self._excludes(parked) for key, parked in untaken.items()}
         excluded_before = {key for key, is_excluded in known.items() if is_excluded}
@@ -54,6 +61,12 @@ class UnmatchedMessages:
             self._unchanged_since = monotonic()
         excluded = [parked for key, parked in untaken.items() if self._is_excluded[key]]
         return self._without_other_workers(excluded) if excluded else []
+
+    def _awaits_worker(self, parked: ParkedMessage) -> bool:
+        status = status_of(parked)
+        if status is ParkedStatus.ABANDONED:
+            return is_taken_over(self._scope, parked) and is_overdue(parked)
+        return status is ParkedStatus.UNTAKEN
 
     def _excludes(self, listed: ParkedMessage) -> bool:
         with suppress(MessageFormatError):  # a join set, which any worker takes, or a copy that the pipeline reports

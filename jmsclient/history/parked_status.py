@@ -42,7 +42,12 @@ def status_of(parked: ParkedMessage) -> ParkedStatus:
         return ParkedStatus.BEHIND if parked.reason == BEHIND else ParkedStatus.UNDECIDED
     if parked.decision == "join":
         return ParkedStatus.JOINING
-    return ParkedStatus.UNTAKEN if parked.decided > UNTAKEN_AGE else ParkedStatus.DECIDED
+    return ParkedStatus.UNTAKEN if is_overdue(parked) else ParkedStatus.DECIDED
+
+
+def is_overdue(parked: ParkedMessage) -> bool:
+    """Return whether the message's decision is older than `UNTAKEN_AGE`."""
+    return parked.decided > UNTAKEN_AGE
 
 
 def is_undecided(parked: ParkedMessage) -> bool:

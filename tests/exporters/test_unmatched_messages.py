@@ -5,9 +5,10 @@ import threading
 
 import pytest
 
-from jmsclient import InDoubtError, Worker, WorkerOptions, connect
+from jmsclient import Delivery, InDoubtError, Worker, WorkerOptions, connect
 from jmsclient.exporters import gauges, unmatched_messages
 from jmsclient.history import Claim, open_history, parked_status
+from jmsclient.history.authors import NEXT_IN_LINE, RERUN
 from jmsclient.history.notices import HEARTBEATS
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode, replace_origin
@@ -33,7 +34,7 @@ class Regions:
         worker = Worker(self.url, history=self.history, options=WorkerOptions(heartbeat_interval=heartbeat_interval))
 
         @worker.trigger("orders", name="book", selector=selector, **settings)
-        def book():
+        def book(delivery: Delivery):
             assert self.may_return.wait(TIMEOUT)
             raise InDoubtError("the bank did not answer")
 
@@ -88,6 +89,18 @@ def test_message_that_a_narrowed_selector_excludes_needs_a_person_once_it_is_unt
         assert (values["in_doubt.needing_person"], values["in_doubt.messages"], values["in_doubt.oldest"] > 0) == (1, 1, True)
         monkeypatch.setattr(parked_status, "UNTAKEN_AGE", 600.0)
         assert needing_person(worker) == 0
+
+
+@pytest.mark.parametrize("author", [RERUN, NEXT_IN_LINE, "ada"])
+@pytest.mark.parametrize("in_doubt", ["run", "park"])
+def test_killed_run_that_a_narrowed_selector_excludes_is_counted_once(regions, author, in_doubt):
+    regions.park_by_an_ended_worker()
+    regions.history.decide("book", "1", "new", author, source="uuid")
+    regions.history.exchange([Claim(trigger="book", id="1", source="uuid", token="killed", lease=0.0, decided=True)])
+    with regions.worker(EAST, in_doubt=in_doubt) as worker:
+        wait_until(lambda: gauges.gauges(worker)["book"].get("in_doubt.needing_person"))
+        values = gauges.gauges(worker)["book"]
+    assert (values["in_doubt.needing_person"], values["in_doubt.messages"]) == (1, 1)
 
 
 def test_idle_replicas_report_the_message_until_a_matching_worker_has_taken_it(regions):
