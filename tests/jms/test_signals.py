@@ -163,6 +163,22 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 
 
 @pytest.mark.rule("IF-40")
+def test_close_that_is_interrupted_while_it_waits_leaves_no_thread(url, monkeypatch):
+    connection = connect(url)
+    background = connection._core.background
+
+    def interrupted_call(call):
+        background.post(call)
+        raise SignalInterrupt
+
+    monkeypatch.setattr(background, "call", interrupted_call)
+    with pytest.raises(SignalInterrupt):
+        connection.close()
+    wait_until(lambda: not background._thread.is_alive())
+    assert connection.closed
+
+
+@pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 @pytest.mark.slow
 def test_transacted_move_between_queues_is_atomic_despite_interrupts(url: str) -> None:
