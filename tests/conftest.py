@@ -28,11 +28,9 @@ from tests.support.hang_watchdog import (  # noqa: F401  hooks
     pytest_timeout_set_timer,
     pytest_unconfigure,
 )
-from tests.support.isolation import reset_after_each_test
 from tests.support.random_cases import tries
 from tests.support.rule_option import pytest_addoption, pytest_collection_modifyitems  # noqa: F401  hooks
 from tests.support.seeds import FIXED_SEED, SEED
-from tests.support.servers.redis import RedisServer
 
 with contextlib.suppress(ImportError):
     from tests.support.xdist_scheduler import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
@@ -66,9 +64,7 @@ if SEED != FIXED_SEED:
 for area in ("amqp", "background", "connection", "consumer", "embedded", "history", "intake", "session", "transport", "trigger"):
     logger_of(area)
 
-pytest_plugins = [f"tests.support.{name}" for name in ("isolation", "leftovers", "levels", "source_scans")]
-
-REDIS_URL = "JMSCLIENT_TEST_REDIS_URL"
+pytest_plugins = [f"tests.support.{name}" for name in ("isolation", "leftovers", "levels", "servers.fixtures", "source_scans")]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -95,20 +91,6 @@ def events() -> Iterator[list[Event]]:
     unsubscribe = subscribe(emitted.append)
     yield emitted
     unsubscribe()
-
-
-@pytest.fixture(scope="session")
-def redis_url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Yield the URL of a Redis that tests may modify: JMSCLIENT_TEST_REDIS_URL, or a server that each test finds empty."""
-    if configured_url := os.environ.get(REDIS_URL):
-        yield configured_url
-        return
-    if shutil.which("redis-server") is None:
-        unavailable(f"redis-server is not installed and {REDIS_URL} is not set")
-    server = RedisServer(tmp_path_factory.mktemp("redis"), "--auto-aof-rewrite-percentage", "0")
-    reset_after_each_test(request, server.reset)
-    yield server.url
-    server.stop()
 
 
 @pytest.fixture(scope="session")

@@ -20,7 +20,7 @@ _REPETITIONS = ("*_trigger_stops_under_*", "read_ahead_*", "trickle_*", *(f"full
 _REPETITIONS_ON = {
     "artemis": ("expired_*", "full_queue_*", "kill_*"),
     "core": ("expired_*", "full_queue_only_slows_a_producer", "kill_*"),
-    "openwire": ("expired_message_behind_*", "full_queue_only_slows_a_producer", "*kill*"),
+    "openwire": ("expired_*", "full_queue_*", "groups_*", "*kill*"),
 }
 
 _ON_EVERY_PROVIDER = (

@@ -111,7 +111,6 @@ def test_history_server_is_emptied_also_behind_a_wider_fixture(tmp_path):
         """
         import pytest
         from jmsclient.history import open_history
-        from tests.support.history import mariadb, mysql_url, postgresql, postgresql_url
 
         @pytest.fixture(scope="module", params=["redis", "postgresql", "mysql"])
         def url(request):

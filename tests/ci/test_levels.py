@@ -1,4 +1,4 @@
-"""Only repetitions are left to `.ci/run --full`."""
+"""Only repetitions and costly checks are left to `.ci/run --full`."""
 
 import fnmatch
 import os
@@ -59,7 +59,7 @@ def test_sample_has_its_size_and_varies_the_last_parameter(cases, size):
 
 def test_plain_run_keeps_two_cases_of_each_long_test_and_varies_them():
     cases = {f"tests/t.py::test_{number}[{store}]" for number in range(9) for store in ("mysql", "postgresql", "redis", "sqlite")}
-    whole = {"tests/t.py::test_single", *(f"{CONTRACT}[{number}]" for number in range(5))}
+    whole = {"tests/t.py::test_single", *(f"tests/conformance/t.py::test_it[{number}]" for number in range(5))}
     kept = cases - (left_out := outside_long_sample(cases | whole))
     assert left_out.isdisjoint(whole)
     assert set(Counter(case.partition("[")[0] for case in kept).values()) == {2}

@@ -18,7 +18,6 @@ from jmsclient import connect
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.launching import die_with_parent, free_port
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
-from tests.support.history import mariadb, mysql_url  # noqa: F401
 from tests.support.import_path import python_path
 from tests.support.servers.mariadb import DRIVER, execute, new_database
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
@@ -47,7 +46,7 @@ def postgresql(monkeypatch):
 
 
 @pytest.fixture
-def mysql(mysql_url, monkeypatch, tmp_path):  # noqa: F811
+def mysql(mysql_url, monkeypatch, tmp_path):
     """Make the example's settings use a new MySQL database, and yield its URL."""
     with new_database(mysql_url) as url:
         parts = urlsplit(url)

@@ -20,7 +20,6 @@ from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import SMALL_JVM, ArtemisCore, ClassicOpenWire
 from tests.support.brokers.launching import compiled, die_with_parent
 from tests.support.example_projects import EXAMPLES, ROOT
-from tests.support.history import postgresql  # noqa: F401
 from tests.support.waiting import wait_until
 
 FOLDER = EXAMPLES / "replace_java_consumer" / "spring"
@@ -84,7 +83,7 @@ def broker(product, tmp_path_factory):
 
 
 @pytest.fixture
-def databases(postgresql, product):  # noqa: F811
+def databases(postgresql, product):
     urls = []
     for name in (f"cut_over_{product}", f"rehearsal_{product}"):
         postgresql.execute(f"CREATE DATABASE {name}")

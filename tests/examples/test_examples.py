@@ -13,10 +13,6 @@ from jmsclient.transport.registry import parse_url
 from tests.support.brokers.launching import compiled
 from tests.support.environment import needs_lua
 from tests.support.example_projects import EXAMPLES, assert_tests_pass
-from tests.support.history import (
-    postgresql,  # noqa: F401
-    postgresql_url,  # noqa: F401
-)
 
 pytestmark = pytest.mark.timeout(300)  # the first test may have to download the broker
 
@@ -39,7 +35,7 @@ def test_bridge_and_request_reply_examples_pass_on_artemis(artemis_url: str) -> 
 
 
 @pytest.mark.real
-def test_bank_example_passes_on_postgresql(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_bank_example_passes_on_postgresql(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DATABASE_URL", postgresql_url)
     assert_tests_pass(["postgresql"])
 

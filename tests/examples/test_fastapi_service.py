@@ -18,7 +18,6 @@ import pytest
 import jmsclient
 from tests.support.cli import environment
 from tests.support.example_projects import EXAMPLES, ROOT
-from tests.support.history import postgresql, postgresql_url  # noqa: F401
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
@@ -89,7 +88,7 @@ def new_database(server_url, stack):
     return f"{server_url.rpartition('/')[0].replace(':', '+asyncpg:', 1)}/{name}"
 
 
-def test_installed_service_runs_on_rabbitmq_and_postgresql(rabbitmq4_url, postgresql_url, tmp_path):  # noqa: F811
+def test_installed_service_runs_on_rabbitmq_and_postgresql(rabbitmq4_url, postgresql_url, tmp_path):
     import httpx2
 
     with ExitStack() as stack:

@@ -18,7 +18,6 @@ from tests.support.brokers.jms_providers import ArtemisCore
 from tests.support.brokers.other_clients import StompProgram, run_proton
 from tests.support.docs import ROOT, block_of, blocks
 from tests.support.environment import free_port, needs_lua
-from tests.support.history import postgresql  # noqa: F401
 from tests.support.readme_shell import ReadmeShell
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import TIMEOUT, wait_until
@@ -40,7 +39,7 @@ def broker(tmp_path_factory):
 
 
 @pytest.fixture
-def database(postgresql):  # noqa: F811
+def database(postgresql):
     with psycopg.connect(postgresql.url, autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {(name := f'readme_{uuid4().hex}')}")
     return f"{postgresql.url.rpartition('/')[0]}/{name}"

@@ -16,11 +16,6 @@ from tests.support.history import (  # noqa: F401
     Forge,
     forge_entry,
     history,
-    mariadb,
-    mysql_url,
-    postgresql,
-    postgresql_url,
-    valkey_url,
 )
 from tests.support.servers.redis import RedisServer, valkey_server
 

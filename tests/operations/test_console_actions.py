@@ -21,7 +21,6 @@ from jmsclient.operations.console.problems import Problem
 from jmsclient.operations.dead_letter_queue import DeadLetterQueue
 from tests.support.brokers.proxy import Proxy
 from tests.support.browser import click_link, wait_for_text
-from tests.support.history import postgresql, postgresql_url  # noqa: F401
 from tests.support.shop import Shop
 from tests.support.waiting import TIMEOUT, wait_until
 

@@ -10,11 +10,6 @@ from jmsclient import connect
 from jmsclient.outbox import Outbox
 from tests.support.history import (
     history,  # noqa: F401
-    mariadb,  # noqa: F401
-    mysql_url,  # noqa: F401
-    postgresql,  # noqa: F401
-    postgresql_url,  # noqa: F401
-    valkey_url,  # noqa: F401
 )
 
 

@@ -7,6 +7,7 @@ A test whose handler hangs for good opts out with `@pytest.mark.leaves_running("
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures.thread
 import gc
 import sys
 import threading
@@ -24,6 +25,7 @@ GRACE = 10.0
 """Seconds for the test's threads to end. A close only signals some threads, and the machine may be busy."""
 _BEFORE_COLLECTING = 0.2
 """Most threads end within these seconds. The others may be waiting for their owner to be collected, which takes longer."""
+_IDLE_LOOPS = (ThreadPool._run.__code__, concurrent.futures.thread._worker.__code__)
 _HAS_FAILED = pytest.StashKey[bool]()
 _threads_of_others: WeakSet[threading.Thread] = WeakSet()
 _loops_of_others: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
@@ -97,7 +99,7 @@ def _is_at_work(thread: threading.Thread) -> bool:
     """Return whether this is a thread of the test that can still act. A pool's idle thread only waits to end."""
     if thread in _threads_of_others or (frame := sys._current_frames().get(thread.ident or 0)) is None:
         return False
-    return frame.f_code is not ThreadPool._run.__code__
+    return frame.f_code not in _IDLE_LOOPS
 
 
 def _describe(thread: threading.Thread) -> str:

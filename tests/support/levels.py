@@ -43,6 +43,7 @@ VARIANTS = {
 
 SECOND_BROKERS = frozenset({"broker_j", "broker_j_url", "rabbitmq", "rabbitmq_url", "shipped_artemis", "shipped_classic"})
 """The fixtures of the brokers that only the full run starts."""
+SECOND_BROKER_CASE = re.compile(r"[\[-](broker[-_]j|rabbitmq)(_url)?(]|-(?!4))")
 
 ON_EVERY_VARIANT = ("history/test_history_contract.py::*[redis-compact*",)
 """Patterns of tests that run on every variant. `*` is the only wildcard."""
@@ -51,7 +52,6 @@ WITH_EVERY_CASE = (
     "acceptance/test_scenes.py::*",
     "conformance/*",
     "docs/test_code_blocks.py::*",
-    "history/test_history_contract.py::*",
     "jvm/ibm_mq/*",
 )
 """Patterns of tests whose cases are not sampled, because each is a check of its own."""
@@ -129,8 +129,34 @@ LONG_RUNS = (
     "benchmarks/test_bench.py::test_bench_prints_table_*",
     "benchmarks/test_bench.py::test_bench_starts_artemis_*",
     "ci/test_hang_watchdog.py::*",
+    "scenarios/simulation/test_simulation.py::test_schedules_cover_*",
+    *(
+        f"acceptance/test_command.py::test_{name}_*"
+        for name in ("hanging_scene", "new_redis", "queues_that", "unsuitable_argument")
+    ),
+    # Checks of one feature that start a Java runtime, a framework or an installation of their own
+    "cli/test_dead_letters_memory.py::*",
+    "contrib/test_alembic_plugin.py::*",
+    "contrib/test_django.py::test_dropped_connection_*",
+    "contrib/test_django.py::test_project_that_an_older_release_*",
+    "docs/test_search.py::*",
+    "examples/test_containers.py::*",
+    "examples/test_readmes.py::*",
+    "examples/test_replace_java_consumer.py::*_over_tls",
+    "examples/test_shop_example.py::*",
+    "examples/test_web_shop.py::test_service_starts_*",
+    "examples/test_web_shop.py::test_web_shop_tests_*",
+    *(
+        f"jvm/ibm_mq/test_ibm_mq_double.py::*[{name}_cases]"
+        for name in ("conventions", "election", "foreign_id", "isolation", "standby")
+    ),
+    "jvm/test_core_frame_limit.py::*",
+    "jvm/test_providers.py::test_conformance_*[openmq]",
+    *(f"jvm/test_session_refusals.py::*[{name}]" for name in ("OpenMq", "QpidJms")),
+    "jvm/vendors/test_ibm_mq_timeout.py::*",
+    "jvm/vendors/test_universal_messaging.py::*",
 )
-"""Patterns of tests that repeat checks at a larger size, on a cluster or through another client, or that check a check."""
+"""Patterns of tests that repeat a check at a larger size or through another client, that check a check, or that are costly."""
 
 ALONE_PARTS = {
     "alone-scenes": ("acceptance/test_scenes.py::*kill*", "acceptance/test_scenes.py::*-replicas_*"),
@@ -260,7 +286,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     all_ids = set(expensive)
     for test_id, item in expensive.items():
         item.extra_keyword_matches.update(SELECTABLE_FIXTURES.intersection(item.fixturenames))
-        if is_repetition(test_id, all_ids) or not SECOND_BROKERS.isdisjoint(item.fixturenames):
+        needs_second_broker = SECOND_BROKERS.intersection(item.fixturenames) or SECOND_BROKER_CASE.search(test_id)
+        if needs_second_broker or is_repetition(test_id, all_ids):
             item.add_marker(pytest.mark.full)
         if part_of(test_id) in ALONE_PARTS:
             item.add_marker(pytest.mark.alone)

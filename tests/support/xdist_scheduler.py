@@ -1,9 +1,9 @@
 """Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker, and those
 that make their process scan the whole source: the checks of the source, and the Hypothesis tests. So do the quick tests of the
-command line, which share their fork servers, and the examples, which would otherwise come last and keep the other workers waiting.
+command line, which share their fork servers.
 
-Most brokers are slow to start, and this way each normally starts only once. Redis and PostgreSQL start within a second, so each
-worker has its own.
+Most brokers are slow to start, and this way each normally starts only once. Each worker has its own Artemis, whose tests would take
+too long in one group, and its own Redis and PostgreSQL.
 
 If a worker dies, for example because `hang_watchdog.py` ended it, its current test fails and another worker runs its remaining
 tests. The default scheduler would repeat the fatal test, and could wait forever for tests that no worker has.
@@ -21,10 +21,9 @@ from xdist.scheduler.protocol import Scheduling
 from xdist.workermanage import WorkerController
 
 BROKERS = {"RabbitMQ": re.compile("(?i)rabbitmq"), "Broker-J and Classic": re.compile("(?i)broker[-_]?j|classic")}
-"""The name patterns of the test groups other than Artemis.
-
-Broker tests mostly wait, so these groups and Artemis run in parallel.
-"""
+"""The name patterns of the tests that are grouped by their broker. Broker tests mostly wait, so these groups run in parallel."""
+SLOW_FILES = ("tests/contrib/", "tests/examples/", "tests/jvm/", "tests/scenarios/")
+"""Their few tests take long. They start first, because the base scheduler would leave them for last, while other workers idle."""
 SWEEPS = "tests/jvm/cuts/"
 """The folder whose tests are assigned singly, because a full sweep takes many minutes."""
 SCENES = "tests/acceptance/test_scenes.py"
@@ -43,14 +42,19 @@ class IndexedCollection(list[str]):
 
 
 class BrokerGroupScheduling(LoadFileScheduling):
-    """Groups tests by file. Files that need a broker are grouped by the broker name in each test's id instead."""
+    """Groups tests by file, or by the name of a broker in their id."""
 
     def __init__(self, config: pytest.Config, log: object = None) -> None:
         super().__init__(config, log)  # type: ignore[arg-type]
         self._kind_of = cache(lambda path: self._kind((config.rootpath / path).read_text(encoding="utf-8"), path))
         self._group_by_broker = "not real" not in config.option.markexpr  # with "not real", no test needs a server
+        self._is_sorted = False
 
     def _assign_work_unit(self, node: WorkerController) -> None:
+        if not self._is_sorted:
+            self._is_sorted = True
+            for scope in [scope for scope in self.workqueue if scope.startswith(SLOW_FILES)]:
+                self.workqueue.move_to_end(scope, last=False)
         if not isinstance(collection := self.registered_collections[node], IndexedCollection):
             self.registered_collections[node] = IndexedCollection(collection)
         super()._assign_work_unit(node)
@@ -84,19 +88,11 @@ class BrokerGroupScheduling(LoadFileScheduling):
             return nodeid
         if path == SCENES:
             return nodeid.rpartition("-")[0]
-        if (kind := self._kind_of(path)) != "broker":
-            return kind or path
-        return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
+        brokers = (group for group, pattern in BROKERS.items() if self._group_by_broker and pattern.search(nodeid))
+        return next(brokers, None) or self._kind_of(path) or path
 
     def _kind(self, text: str, path: str) -> str | None:
-        """Return "broker", the name of another group of files, or None if the file is a group of its own."""
-        needs_a_broker = "@on_all_brokers" in text or (  # see tests/support/aio.py
-            "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
-        )
-        if self._group_by_broker and needs_a_broker:
-            return "broker"
-        if self._group_by_broker and path.startswith("tests/examples/"):
-            return "examples"
+        """Return the name of a group of files, or None if the file is a group of its own."""
         if not self._group_by_broker and path.startswith("tests/cli/"):
             return "command line"
         if "tests.support.source" in text:

@@ -7,7 +7,6 @@ from jmsclient.history import SqlHistory
 from jmsclient.history.sql import own_pools
 from jmsclient.history.sql.engine import EngineSource
 from jmsclient.history.sql.watchdog import Watchdog
-from tests.support.history import postgresql, postgresql_url  # noqa: F401
 from tests.support.waiting import wait_until
 
 

@@ -11,7 +11,6 @@ from tests.scenarios.payments.bank import FAULTS
 from tests.scenarios.payments.trial import Plan, Trial
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.jms_providers import ArtemisCore
-from tests.support.history import postgresql, postgresql_url  # noqa: F401  fixtures
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 SEED = int(os.environ.get("JMSCLIENT_TEST_PAYMENTS_SEED", "1"))

@@ -247,6 +247,7 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
 
 
 @pytest.mark.slow
+@pytest.mark.leaves_running("the handler never ends")
 def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 0.1)
     started, may_finish = threading.Event(), threading.Event()

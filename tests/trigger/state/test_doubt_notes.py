@@ -16,7 +16,7 @@ from jmsclient.message.unreadable import readable
 from jmsclient.testing import TestBroker
 from jmsclient.trigger.state.doubt_notes import DoubtNote, note_of, with_note
 from jmsclient.trigger.state.parked_sends import outgoing_of, with_outgoing
-from tests.support.history import history, mariadb, mysql_url, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.history import history  # noqa: F401
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.rule("TR-34")

@@ -19,7 +19,7 @@ from jmsclient.history.tokens import new_token
 from jmsclient.trigger.steps import rules, writer
 from jmsclient.trigger.steps.call_steps import CallSteps, StepHost
 from jmsclient.trigger.steps.writer import LedgerWriter, MessageLedger
-from tests.support.history import KINDS, create_history, mariadb, mysql_url, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.history import KINDS, create_history
 from tests.support.payments import DurableHistory, Payments
 from tests.support.waiting import TIMEOUT
 

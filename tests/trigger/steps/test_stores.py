@@ -10,7 +10,7 @@ from jmsclient import ConfigurationError, Delivery
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.step_decisions import is_trusted
 from tests.support.brokers.launching import free_port
-from tests.support.history import KINDS, create_history, mariadb, mysql_url, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.history import KINDS, create_history
 from tests.support.lookups import LookedUpPayments
 from tests.support.payments import Payments
 from tests.support.servers.redis import RedisServer, retry_until
