@@ -139,3 +139,9 @@ def test_existing_queue_address_is_product_specific() -> None:
 )
 def test_queue_on_classic_has_one_name(address, uri):
     assert profiles.CLASSIC.address_format.uri(address, 0) == uri
+
+
+@pytest.mark.rule("TR-71")
+@pytest.mark.parametrize(("container_id", "instance"), [("rabbit@first", None), ("shop-eu", "container:shop-eu")])
+def test_only_a_named_rabbitmq_cluster_has_an_id_for_all_its_nodes(container_id, instance):
+    assert profiles.RABBITMQ_4.instance_of(container_id) == instance
