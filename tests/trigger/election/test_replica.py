@@ -155,8 +155,13 @@ def test_replica_that_loses_its_broker_during_a_hand_over_does_not_release_the_l
     assert second.role == "standby"  # the broker may still hold messages for the lost consumer
 
 
-def test_replica_waits_after_a_reconnect_until_the_broker_has_dropped_its_old_consumer(deployment):
-    trigger = deployment.start("a", url=f"{deployment.url}?reconnect=yes")
+@pytest.mark.parametrize("is_joint_start", [False, True])
+def test_replica_waits_after_a_reconnect_until_the_broker_has_dropped_its_old_consumer(deployment, is_joint_start):
+    with deployment.connection.create_session() as other_replica:
+        if is_joint_start:  # each starting replica opens a consumer, which the winner may count
+            other_replica.create_consumer("orders")
+        trigger = deployment.start("a", url=f"{deployment.url}?reconnect=yes")
+    deployment.run_until(lambda: not replica_of(trigger).client.held.other_consumers)
     replica = replica_of(trigger)
     # The embedded broker drops a lost consumer at once, so this one stands in for it.
     old_consumer = deployment.connection.create_session().create_consumer("orders", selector="customer = 'Grace'")

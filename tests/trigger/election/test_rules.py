@@ -57,7 +57,8 @@ def test_starting_replica_replaces_a_holder_that_has_lost_its_consumer(state, co
 
 @pytest.mark.parametrize(("consumers", "others"), [(9, 2), (3, 2), (2, 1), (1, 0), (0, 0), (None, 2)])
 def test_holder_forgets_the_other_consumers_that_have_left(consumers, others):
-    assert rules.after_own_count(replace(LEASE, other_consumers=2), consumers).other_consumers == others
+    lease = rules.after_own_count(replace(LEASE, other_consumers=2, is_sole_consumer=False), consumers)
+    assert (lease.other_consumers, lease.is_sole_consumer) == (others, others == 0)
 
 
 def test_silence_leaves_out_the_outages_of_the_history_and_the_stalls_of_the_standby():
