@@ -122,3 +122,57 @@ def test_idle_transactions_dead_letter_a_message_unless_the_broker_caused_them(b
     with worker_of(backend, database, book):
         wait_until(lambda: database.rows or waiting(backend, "errors"))
     assert (database.rows, waiting(backend, "errors")) == (booked, dead)
+
+
+class RestartingDatabase(Database):
+    """While `is_down`, it refuses everything. A transaction fails at the point `cut_at`, and begins the outage."""
+
+    is_down = False
+    cut_at = None
+
+    def exchange(self, commands):
+        if self.is_down:
+            raise DatabaseDisconnectedError("the database is restarting")
+        return super().exchange(commands)
+
+    def cut(self, point):
+        if self.cut_at == point:
+            self.cut_at, self.is_down = None, True
+        if self.is_down:
+            raise DatabaseDisconnectedError(f"the connection was cut at the {point}")
+
+    @contextmanager
+    def transaction(self, completion):
+        rows = []
+        self.cut("begin")
+        try:
+            yield HistoryTransaction(rows)
+        except DatabaseDisconnectedError as error:
+            raise DatabaseDisconnectedError(str(error)) from error
+        self.cut("commit")
+        self.rows += rows
+
+
+@pytest.mark.rule("TR-36")
+@pytest.mark.parametrize(
+    ("point", "rows", "parked"), [("begin", ["tea"], []), ("statement", ["tea"], []), ("commit", [], ["not_committed"])]
+)
+def test_read_ahead_message_runs_again_after_an_outage_unless_a_commit_was_sent(backend, monkeypatch, point, rows, parked):
+    monkeypatch.setattr("jmsclient.trigger.policies.history_failures.MAX_RERUN_DELAY", 0.0)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.001)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.MAX_SUSPENDED_PROBE_DELAY", 0.001)
+    database = RestartingDatabase()
+
+    def book(order: str, transaction: HistoryTransaction):
+        database.cut("statement")
+        transaction.connection.append(order)
+
+    worker = Worker(backend.url, history=database)
+    worker.trigger("orders?readAheadAllowed=YES", non_persistent="bypass", outbox=False)(book)
+    with worker:
+        database.cut_at = point
+        backend.deliver("orders", "tea", persistent=False)
+        wait_until(lambda: worker.triggers["orders"].counters["store_errors"] > 2 * MAX_RERUNS)
+        database.is_down = False
+        wait_until(lambda: database.rows or database.in_doubt())
+    assert (database.rows, [message.reason for message in database.in_doubt()]) == (rows, parked)
