@@ -56,7 +56,7 @@ class LanePool:
         self._thread: threading.Thread | None = None
         self._peak = 0
         """The highest number of lanes that had a message at the same time, since the last check for unused lanes."""
-        self._is_suspended = group.begins_suspended_by is not None or group.begins_exhausted
+        self._is_suspended = group.begins_suspended_by is not None or group.begins_exhausted is not None
         self._is_frozen = False
 
     @property
@@ -161,7 +161,7 @@ class LanePool:
         """Open and start an additional lane. Return False if that failed."""
         number = next(number for number in self._lane_numbers if number not in self._lanes)
         try:
-            lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_exhausted=False))
+            lane = self._open_lane(number, self._group.for_later_lane())
             with self._lock:
                 if self._needs_lane():
                     lane.start()

@@ -12,8 +12,8 @@ OTHERS = tuple(provider for provider in PROVIDERS if provider not in ROUTES)
 _ONE_STOP = "serial_trigger_stops_under_deliver_current_with_a_mixed_buffer"
 _IN_PLAIN_RUN = {
     **dict.fromkeys(("embedded", "artemis", "core", "openwire"), ("*",)),
-    "ibm_mq": (_ONE_STOP, "stop_accounts_for_the_buffer_*", "text_outside_its_ccsid_*"),
-    "rabbitmq42": (_ONE_STOP, "suspended_trigger_outlasts_*", "restart_during_a_retry_*"),
+    "ibm_mq": (_ONE_STOP, "restarts_during_*", "stop_accounts_for_the_buffer_*", "text_outside_its_ccsid_*"),
+    "rabbitmq42": (_ONE_STOP, "suspended_trigger_outlasts_*", "restart*_during_*"),
 }
 _REPETITIONS = ("*_trigger_stops_under_*", "read_ahead_*", "trickle_*", *(f"full_queue_{name}*" for name in ("ends", "gets_each")))
 """Scenes that the plain run leaves out, because they repeat a check at a larger size or with other settings."""
@@ -34,6 +34,7 @@ _ON_EVERY_PROVIDER = (
     "lost_connection_loses_*",
     "python_messages_are_copied_whole",
     "request_gets_its_reply_*",
+    "restarts_during_an_outage_*",
     "retries_end_in_*",
     "selector_leaves_*",
     "suspended_trigger_outlasts_*",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.history.tokens import token_factory
@@ -143,8 +143,10 @@ class LaneGroup:
     occupied: Callable[[], None] = lambda: None
     begins_suspended_by: str | None = None
     """The actor that suspended the trigger before it started, or None. The lanes of such a trigger request no messages."""
-    begins_exhausted: bool = False
-    """Whether the lanes start suspended, because the lanes that they replace had exhausted their retries."""
+    begins_exhausted: str | None = None
+    """The reason for which the lanes start suspended, if failures had suspended the lanes or the worker that they replace."""
+    begins_without_history: bool = False
+    """Whether the lanes start suspended, because they need a history that was unavailable at the worker's start."""
     suspended: LaneReasons = field(default_factory=LaneReasons)
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
@@ -166,3 +168,7 @@ class LaneGroup:
     trial: Trial = field(default_factory=Trial)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)
+
+    def for_later_lane(self) -> LaneGroup:
+        """Return the group for a lane that is added to a running trigger, and so does not start suspended."""
+        return replace(self, begins_suspended_by=None, begins_exhausted=None, begins_without_history=False)

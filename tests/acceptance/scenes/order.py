@@ -4,11 +4,13 @@ import threading
 import time
 
 from jmsclient import Delivery, Done, Retry, TransientError, TriggerOptions, resolved_by
-from tests.acceptance.catalogue import scene, scenes
+from tests.acceptance.catalogue import also_transacted, scene, scenes
 from tests.acceptance.stage import SEVERAL_POLLS, TIMEOUT, TRIGGER, NotApplicable, expect, numbers, wait_for_runs, wait_until
 
 EARLY_RESUMES = 25
 """More than the default delivery limit of any broker."""
+RESTARTS = 12
+"""More than the default delivery limit of Artemis and Classic."""
 
 
 @scene
@@ -117,6 +119,38 @@ def suspended_trigger_outlasts_a_long_outage(stage):
     with stage.worker(book, on_retry_failure="suspend", monitor=lambda: True, options=TriggerOptions(monitor_interval=0.02)):
         wait_for_runs(runs, 12)
     expect("runs", runs, numbers(12))
+
+
+@also_transacted
+@scene
+def restarts_during_an_outage_cost_no_delivery(stage, *, transacted=False):
+    runs, counts, checks, is_up = [], [], [], threading.Event()
+
+    def book(order: str, delivery: Delivery):
+        if not is_up.is_set():
+            raise TransientError(order)
+        counts.append(delivery.message.delivery_count)
+        runs.append(order)
+
+    def monitor():
+        checks.append(None)
+        return is_up.is_set()
+
+    def deploy():
+        options = TriggerOptions(monitor_interval=0.05)
+        return stage.worker(book, transacted=transacted, on_retry_failure="suspend", monitor=monitor, options=options)
+
+    stage.send(*numbers(8))
+    for _ in range(RESTARTS):
+        checks.clear()
+        with deploy():
+            wait_until(lambda: len(checks) > 1, TIMEOUT, message="The monitor is not called.")
+    stage.wait_for_returns()
+    is_up.set()
+    with deploy():
+        wait_for_runs(runs, 8)
+    stage.expect_order("runs", runs, numbers(8))
+    expect("messages with more than three deliveries", [count for count in counts if count > 3], [])
 
 
 @scene
