@@ -112,7 +112,8 @@ class Sentence(Enum):
     DOUBT_REPORTED = "After InDoubtError, {message} {fate}."
     FAILURES_PAUSE = "After {count} in a row, the trigger pauses until {resumption}.", Consequence.PAUSES
     TRIAL = (
-        "If their outcomes were unknown, it then runs one message at a time until a call has a known outcome.",
+        "If their outcomes were unknown, it then runs one message at a time until a call has a known outcome. "
+        "A client's timeout counts for that only inside a step.",
         Consequence.WAITS,
     )
 

@@ -111,6 +111,41 @@ def test_other_failures_start_no_trial(shipping, error):
         assert not shipping.trigger._lane_group.trial.is_on
 
 
+class ReadTimeout(Exception):  # noqa: N818  # the name by which a client's timeout is recognised
+    pass
+
+
+def without_step(shipping):
+    def ship(parcel: str):
+        shipping.book(parcel)
+
+    return ship
+
+
+def test_clients_timeout_outside_a_step_starts_no_trial(shipping):
+    with shipping.worker(without_step(shipping), **BREAKER, in_doubt="park"):
+        fail_twice(shipping, ReadTimeout)
+        assert shipping.parked() == {"x1": "timeout", "y1": "timeout"}
+        shipping.trigger.resume(MONITOR)
+        assert calls_at_once(shipping, 4) == 4
+
+
+def test_clients_timeout_inside_a_step_starts_a_trial(shipping):
+    with shipping.worker(**BREAKER, in_doubt="park"):
+        fail_twice(shipping, ReadTimeout)
+        shipping.trigger.resume(MONITOR)
+        assert calls_at_once(shipping, 1) == 1
+
+
+def test_clients_timeout_outside_a_step_neither_ends_a_trial_nor_suspends_at_once(shipping):
+    shipping.script["a1"] = [ReadTimeout()]
+    with shipping.worker(without_step(shipping), **BREAKER, in_doubt="park"):
+        shipping.trigger._lane_group.trial.begin()
+        shipping.send("a1")
+        shipping.until(lambda: shipping.parked() and not shipping.trigger.active_messages)
+        assert calls_at_once(shipping, 1) == 1
+
+
 def test_unknown_outcome_before_a_success_starts_no_trial_for_later_failures(shipping):
     with shipping.worker(**BREAKER):
         shipping.script["a1"] = [TimeoutError("no answer")]
