@@ -23,6 +23,7 @@ class Lane:
         parts.context.declaration = Mock(serial=serial, concurrency=3, capacity=3, batch=1, rate_limit=None, batch_wait=0)
         parts.context.rate_limiter = None
         parts.context.record = None
+        parts.context.reruns = None
         parts.context.stop = Stop()
         parts.context.intake = Mock(buffered=0, buffer=Mock(checked_out={}), check_out=lambda limit: self.buffer[:limit])
         parts.in_flight = Mock(order_key=None, replacing=False, running={}, trial=Trial())
