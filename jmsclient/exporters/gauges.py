@@ -17,7 +17,7 @@ from jmsclient.trigger.running import RunningTrigger
 
 GAUGES = {
     "in_doubt.messages": ("{message}", "Parked messages in doubt, except followers; may be an estimate above 10,000"),
-    "in_doubt.needing_person": ("{message}", "Parked messages that the worker will not finish by itself"),
+    "in_doubt.needing_person": ("{message}", "Parked messages that the worker cannot finish, or whose reruns get no further"),
     "in_doubt.followers": ("{message}", "Messages that wait in the history behind a parked one with their order key"),
     "in_doubt.oldest": ("s", "Seconds since the oldest message in doubt was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),

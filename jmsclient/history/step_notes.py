@@ -11,6 +11,7 @@ from enum import Enum, auto
 ENDED_WITH = "ended with "
 UNRECORDED = "was not called in this run and has no record"
 NOT_CALLED = "was not called, because"
+UNPROVEN = "may have taken effect. Its lookup has found nothing, but"
 
 
 class StepDoubt(Enum):
@@ -22,11 +23,18 @@ class StepDoubt(Enum):
     """The record of an earlier call may be missing."""
     UNCALLED = auto()
     """It was not called, because another step may have done its work."""
+    OTHER_QUESTION = auto()
+    """Its lookup has found nothing, but the arguments or the lookup were not those of the call."""
     OTHER = auto()
     """No lookup can settle it, for example because it may stand for another message's work."""
 
 
-_DOUBTS = {ENDED_WITH: StepDoubt.ERROR, UNRECORDED: StepDoubt.LOST_RECORD, NOT_CALLED: StepDoubt.UNCALLED}
+_DOUBTS = {
+    ENDED_WITH: StepDoubt.ERROR,
+    UNRECORDED: StepDoubt.LOST_RECORD,
+    NOT_CALLED: StepDoubt.UNCALLED,
+    UNPROVEN: StepDoubt.OTHER_QUESTION,
+}
 
 
 def doubt_in_note(note: str | None) -> StepDoubt:

@@ -9,6 +9,7 @@ from jmsclient import connect
 from jmsclient.cli.main import main
 from jmsclient.history import Join, open_history, parked_status
 from jmsclient.history.authors import RERUN
+from jmsclient.trigger.reruns import outlook
 from tests.support.parked_lines import DONE, ENVELOPE, NOT_FOUND, ParkedLines
 
 pytestmark = pytest.mark.rule("TR-88")
@@ -55,6 +56,15 @@ def test_json_says_what_each_message_waits_for(ship, run):
     }
     assert rows["b1"]["due_at"] == pytest.approx(time.time() + 600, abs=60)
     assert rows["b1"]["lookup_answer"].startswith("has found nothing")
+
+
+def test_stalled_message_needs_a_person_and_shows_its_next_rerun(ship, run, monkeypatch):
+    monkeypatch.setattr(outlook, "STALLED_RUNS", 1)
+    row = listed(run)["b1"]
+    assert (row["waits_for"], row["next"].partition(" at ")[0]) == ("person", "needs a person or a repair, and asks again")
+    assert row["due_at"] == pytest.approx(time.time() + 600, abs=60)
+    assert "the worker keeps running it again" in run("in-doubt show b1").out
+    assert "the worker keeps running it again" not in run("in-doubt show a1").out
 
 
 @pytest.mark.parametrize("scope", ["", "a later release's"])

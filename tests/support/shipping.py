@@ -3,6 +3,7 @@
 import threading
 
 from jmsclient import Delivery, Done, Message, NotDone, Worker, resolved_by
+from jmsclient.trigger.reruns.counts import parked_counts
 from tests.support.waiting import TIMEOUT, wait_until
 
 AFTER = 0.05
@@ -65,6 +66,11 @@ class Shipping:
 
     def parked(self):
         return {parked.id: parked.reason for parked in self.history.in_doubt("ship")}
+
+    def needing_person(self):
+        """Return the gauge's value, or None while the worker is starting."""
+        counts = parked_counts(self.history.count_parked("ship").messages, self.trigger.reruns)
+        return counts and counts.needing_person
 
     def until(self, condition):
         wait_until(condition, message=lambda: repr((self.calls, self.finished, self.parked(), self.history.decided("ship"))))

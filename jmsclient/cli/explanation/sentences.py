@@ -123,7 +123,7 @@ class Sentence(Enum):
     )
     STEP_KILLED = "So does a kill.", Consequence.PARKED
     STEP_RERUN = (
-        "With a lookup, the worker runs the handler again by itself, and repeats the code outside the steps.",
+        "With a lookup, the worker runs the handler again until the step is settled, and repeats the code outside the steps.",
         Consequence.RUNS_AGAIN,
     )
     STEP_TIMED_OUT = "The same holds after a timeout inside a step.", Consequence.RUNS_AGAIN

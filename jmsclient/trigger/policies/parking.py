@@ -79,6 +79,8 @@ class Parking:
         envelope = self._noted_envelope(item, reason, properties)
         if outgoing is not None:
             envelope = with_outgoing(envelope, item.source, outgoing, item.call.predecessor)
+        if reason == "step" and self._context.reruns is not None:
+            self._context.reruns.note_run(item.member)
         reply: Reply = yield QueryHistory(self._context.commands.park(item, reason, envelope), stage=PARKING)
         if reply.done:
             self._counters.parked += reason != BEHIND

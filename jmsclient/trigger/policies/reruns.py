@@ -11,12 +11,14 @@ from typing import Any
 
 from jmsclient.history.authors import WORKERS_OWN, Author
 from jmsclient.history.commands import BEHIND
+from jmsclient.history.steps import loss_probe
 from jmsclient.trigger.policies.disposal import Disposal
 from jmsclient.trigger.policies.lines import must_wait
 from jmsclient.trigger.policies.parked_steps import read_ledger
 from jmsclient.trigger.reruns.scope import can_take_steps
 from jmsclient.trigger.state.context import TriggerContext
-from jmsclient.trigger.state.effects import Effect, OptionalSteps
+from jmsclient.trigger.state.effects import Effect, Exchange, OptionalSteps
+from jmsclient.trigger.state.stage import DECIDING
 from jmsclient.trigger.state.work_item import WorkItem
 
 
@@ -51,9 +53,12 @@ class RerunPolicy:
         return (yield from self._disposal.parking.park(item, "behind"))
 
     def _note_unfinished_steps(self, item: WorkItem) -> Generator[Effect, Any, None]:
-        if (ledger := (yield from read_ledger(item))) is not None:
-            is_due_by_trust = ledger.seconds_until_due(is_trusted=False) is None
-            item.steps_to_finish = set((ledger.without_loss() if is_due_by_trust else ledger).unfinished)
+        if (ledger := (yield from read_ledger(item))) is None:
+            return
+        if ledger.are_gaps_from_loss and ledger.seconds_until_due(is_trusted=False) is None:
+            [probe] = yield Exchange([loss_probe(self._context.declaration.name)], DECIDING)
+            ledger = ledger if probe.cautious else ledger.without_loss()
+        item.steps_to_finish = set(ledger.unfinished)
 
     def _has_expired_in_line(self, item: WorkItem) -> bool:
         has_not_run = item.entry is not None and item.entry.reason == BEHIND

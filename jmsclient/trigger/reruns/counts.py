@@ -11,7 +11,7 @@ from jmsclient.trigger.reruns.watch import Findings, RerunWatch
 
 
 class ParkedCounts(NamedTuple):
-    """A trigger's undecided messages. `in_doubt` includes those that need a person, and no followers."""
+    """A trigger's undecided messages. `in_doubt` includes those that need a person, also during a rerun, and no followers."""
 
     in_doubt: int
     needing_person: int
@@ -20,14 +20,15 @@ class ParkedCounts(NamedTuple):
 
 def parked_counts(total: int, watch: RerunWatch | None) -> ParkedCounts | None:
     """Divide `total`, or return None until the watch has listed all messages. Without a watch, each of them needs a person."""
-    if watch is None or not total:
+    if watch is None or not (total or watch.stalled):
         return ParkedCounts(total, total, 0)
     watch.note_total(total)
     if (found := watch.findings()) is None:
         return None
     in_doubt = total - _followers(total, found)
     needing_person = in_doubt - found.awaiting_rerun if found.has_forgotten else found.needing_person
-    return ParkedCounts(in_doubt, max(0, min(in_doubt, needing_person)), total - in_doubt)
+    needing_person = max(0, min(in_doubt, needing_person)) + watch.stalled
+    return ParkedCounts(max(in_doubt, needing_person), needing_person, total - in_doubt)
 
 
 def _followers(total: int, found: Findings) -> int:
