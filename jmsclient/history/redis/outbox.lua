@@ -160,14 +160,21 @@ end
 -- Returns alternating records and positions.
 function operations.held() return call('ZRANGE', held, 0, -1, 'WITHSCORES') end
 
--- Arguments: alternating positions and envelopes.
+local function rewrite_at(position, envelope)
+  for _, set in ipairs({refused, held}) do
+    local record = record_at(set, position)
+    if record and call('ZADD', set, 'NX', position, key_of(record) .. '\n' .. envelope) == 1 then call('ZREM', set, record) end
+  end
+end
+
+-- Each argument has "POSITION LENGTH ENVELOPE" for one or more messages.
 function operations.rewrite()
-  for index = 3, #ARGV, 2 do
-    for _, set in ipairs({refused, held}) do
-      local record = record_at(set, ARGV[index])
-      if record and call('ZADD', set, 'NX', ARGV[index], key_of(record) .. '\n' .. ARGV[index + 1]) == 1 then
-        call('ZREM', set, record)
-      end
+  for index = 3, #ARGV do
+    local packed, offset = ARGV[index], 1
+    while offset <= #packed do
+      local position, length, start = string.match(packed, '^(%d+) (%d+) ()', offset)
+      offset = start + tonumber(length)
+      rewrite_at(position, string.sub(packed, start, offset - 1))
     end
   end
 end

@@ -101,7 +101,9 @@ class RedisOutbox(OutboxStore):
         return list(map(_row, rows[::2], rows[1::2]))
 
     def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
-        self._run("rewrite", queue, *chain.from_iterable(envelopes.items()))
+        # Messages share arguments, because they have to change in one call, whose arguments are limited.
+        frames = [b"%d %d %b" % (position, len(envelope), envelope) for position, envelope in envelopes.items()]
+        self._run("rewrite", queue, *(b"".join(frames[start::BATCH_MESSAGES]) for start in range(min(len(frames), BATCH_MESSAGES))))
 
     def delete_held(self, queue: OutboxQueue, positions: Sequence[int]) -> int:
         return int(self._run("delete_held", queue, *positions))
