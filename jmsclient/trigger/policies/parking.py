@@ -74,9 +74,9 @@ class Parking:
         The parked message gets the added `properties`. Any unconfirmed `outgoing` messages are stored with it atomically.
         """
         self._identify_for_parking(item, reason)
-        if self._context.keeps_lines and reason in ("step", BEHIND):
-            yield from take_place(self._context, item)
         envelope = self._noted_envelope(item, reason, properties)
+        if self._context.keeps_lines and reason in ("step", BEHIND):
+            yield from take_place(self._context, item, len(envelope) if reason == BEHIND else 0)
         if outgoing is not None:
             envelope = with_outgoing(envelope, item.source, outgoing, item.call.predecessor)
         if reason == "step" and self._context.reruns is not None:
