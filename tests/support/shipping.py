@@ -16,6 +16,8 @@ class Shipping:
     wait for. `effects` lists the parcels that the carrier has booked, and `finished` those whose handler has reached its end.
     """
 
+    source = "parcels"
+
     def __init__(self, broker, history):
         self.broker, self.history = broker, history
         self.script, self.calls, self.effects, self.finished, self.attempts = {}, [], [], [], {}
@@ -52,7 +54,7 @@ class Shipping:
     def worker(self, handler=None, *, lookup=True, **settings):
         self.running = Worker(self.broker.url, history=self.history)
         settings = {"in_doubt": "run", "error_destination": "errors"} | settings
-        self.running.trigger("parcels", name="ship", **settings)(handler or self.handler(lookup=lookup))
+        self.running.trigger(self.source, name="ship", **settings)(handler or self.handler(lookup=lookup))
         return self.running
 
     @property

@@ -140,6 +140,24 @@ class DecisionChecks:
         assert _claim_decided(history, "w").attempt == 1
 
     @rule("TR-88")
+    def test_several_parked_messages_are_found_together(self, history: DocumentHistory) -> None:
+        for id_ in "1234":
+            _park(history, id_)
+        for id_ in "12":
+            history.decide(TRIGGER, id_, Status.NEW, "ada")
+        assert _claim_decided(history, "w").done
+        ids = [("3", "uuid"), *((id_, "JMSMessageID") for id_ in "1245")]
+        found = [history.with_envelope(parked) for parked in history.list_parked_among(TRIGGER, ids)]
+        listed = sorted((parked.id, parked.decided_by, parked.envelope) for parked in found if parked is not None)
+        assert listed == [("2", "ada", b"\x00whole"), ("4", None, b"\x00whole")]
+        assert history.list_parked_among("other", ids) == []
+
+    @rule("TR-88")
+    def test_store_with_room_reports_free_bytes_or_no_limit(self, history: DocumentHistory) -> None:
+        free = history.free_bytes(TRIGGER)
+        assert free is None or (isinstance(free, int) and free > 0)
+
+    @rule("TR-88")
     def test_listing_continues_with_the_newly_parked_messages(self, history: DocumentHistory) -> None:
         _park(history)
         [first] = history.list_parked_after(TRIGGER, "")

@@ -32,7 +32,7 @@ class Pause(StrEnum):
     TRANSACTION = auto()
     """`AdmissionControl`: a transaction is open, and its commit would also consume a prefetched message."""
     LINES = auto()
-    """`LineLimit`: too many messages wait in the history behind parked ones."""
+    """`LineLimit`: the messages that wait behind parked ones take their share of the history."""
     STOP = auto()
     """`Shutdown`: a stop was requested. This reason is never removed."""
 
@@ -50,6 +50,9 @@ class Demand:
     def is_active(self) -> bool:
         """Whether the lane is fetching, or will be as soon as its transaction ends."""
         return self._intake.running and self._reasons <= {Pause.TRANSACTION}
+
+    def is_paused_for(self, reason: Pause) -> bool:
+        return reason in self._reasons
 
     def pause(self, reason: Pause) -> None:
         """Request no more messages until `resume(reason)`. Those already requested may still arrive. Idempotent."""

@@ -6,6 +6,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from jmsclient.trigger.pipeline.admission import AdmissionControl
+from jmsclient.trigger.pipeline.moving_lines import MovingLines
 from jmsclient.trigger.state.stop import Stop
 from jmsclient.trigger.state.trial import Trial
 
@@ -33,6 +34,8 @@ class Lane:
         parts.decided = Mock(
             page_size=3, has_fetched_enough=False, continues_batch=False, sends_in_order=False, take=lambda limit, _: ["d"] * limit
         )
+        parts.decided.lines = MovingLines(parts.context, parts.in_flight)
+        parts.context.demand.is_paused_for.return_value = False
         parts.deferred.take = lambda now, limit: []
         parts.flow_control.set_hold_deadlines = list
         parts.suspension.blocks_buffer = False
