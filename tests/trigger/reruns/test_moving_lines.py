@@ -25,6 +25,7 @@ KINDS = {
     "by key": BY_CUSTOMER,
     "read ahead": BY_CUSTOMER,
     "batch": BY_CUSTOMER | {"batch": 5},
+    "outbox": BY_CUSTOMER | {"outbox": True},
     "async": BY_CUSTOMER,
     "serial": SERIAL,
     "transacted": SERIAL | {"transacted": True},
@@ -169,6 +170,15 @@ class TestPace:
 
 @pytest.mark.rule("TR-88.8")
 class TestPages:
+    @pytest.mark.usefixtures("no_timed_polls")
+    def test_one_page_serves_all_its_followers(self, shipping, worker):
+        shipping.history.list_parked_among = reads = Mock(wraps=shipping.history.list_parked_among)
+        with worker():
+            form_line(shipping)
+            finish_heads(shipping, "a0")
+            shipping.until_finished(FOLLOWERS)
+        assert reads.call_count == 1
+
     @pytest.mark.usefixtures("no_timed_polls")
     @pytest.mark.parametrize("lacks", ["index", "memory"])
     def test_line_drains_without(self, shipping, monkeypatch, lacks):
