@@ -10,7 +10,7 @@ from jmsclient.testing import TestBroker
 from jmsclient.trigger.pipeline import parked
 from tests.support.shipping import Shipping
 
-pytestmark = [pytest.mark.rule("TR-88.8"), pytest.mark.real]
+pytestmark = [pytest.mark.rule("TR-88.11"), pytest.mark.real]
 COUNTED = 2 * PAGE_PLACES
 """The messages of each kind whose cost is counted. That includes the reading of their pages."""
 

@@ -105,7 +105,7 @@ def hold_first_follower(shipping):
     return may_end
 
 
-@pytest.mark.rule("TR-88.7")
+@pytest.mark.rule("TR-88.10")
 @pytest.mark.usefixtures("no_timed_polls")
 class TestPace:
     def test_moving_line_takes_one_new_message_for_two_that_finish(self, shipping, worker, joined):
@@ -168,7 +168,7 @@ class TestPace:
         assert moving.is_closed_to(arrival) == is_closed
 
 
-@pytest.mark.rule("TR-88.8")
+@pytest.mark.rule("TR-88.11")
 class TestPages:
     @pytest.mark.usefixtures("no_timed_polls")
     def test_one_page_serves_all_its_followers(self, shipping, worker):
