@@ -281,6 +281,7 @@ class TestBound:
         count = len(shipping.parked())
         with shipping.worker(lookup=False, **BY_CUSTOMER):
             shipping.until(lambda: len(named(events, "lines_full")) == 2)
+            shipping.until(lambda: shipping.attempts["a0"] == 2 and "a0" in shipping.parked())  # the rerun at a start
             assert len(shipping.parked()) <= count + 1
             finish_heads(shipping, "a0")
             shipping.until_finished(29)
