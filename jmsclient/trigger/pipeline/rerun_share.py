@@ -5,6 +5,7 @@ Requires the pipeline lock. Rules: TR-88.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from jmsclient.history.authors import Author, author_of
@@ -13,6 +14,9 @@ from jmsclient.trigger.pipeline.key_order import MayRun
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 
+QUIET_TIME = 1.0
+"""The seconds without an arrival after which an empty buffer shows an empty queue, and not only a refill under way."""
+
 
 class RerunShare:
     """Leaves half of a lane's handlers to the received messages while any may be waiting."""
@@ -20,7 +24,10 @@ class RerunShare:
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         self._declaration = context.declaration
         self._intake = context.intake
+        self._clock = context.clock
         self._in_flight = in_flight
+        self._fetched: int | None = None
+        self._quiet_at = -math.inf
         self._admitted: list[Arrival] = []
 
     def take(self, take: Callable[[MayRun], list[Arrival]], may_run: MayRun | None) -> list[Arrival]:
@@ -39,10 +46,15 @@ class RerunShare:
         return arrivals
 
     def _limit(self) -> int:
-        # The broker shows that it has no message only by leaving a request unanswered.
-        is_idle = not self._intake.buffered and self._intake.buffer.granted > 0
         concurrency = self._declaration.concurrency
-        return (concurrency if is_idle else max(1, concurrency // 2)) * self._declaration.batch
+        return (concurrency if self._is_queue_empty() else max(1, concurrency // 2)) * self._declaration.batch
+
+    def _is_queue_empty(self) -> bool:
+        """Return whether the broker leaves a request for messages unanswered, which is its only sign that it has none."""
+        buffer, now = self._intake.buffer, self._clock.monotonic()
+        if buffer.fetched != self._fetched or buffer.queue:
+            self._fetched, self._quiet_at = buffer.fetched, now + QUIET_TIME
+        return buffer.granted > 0 and now >= self._quiet_at
 
     def _running(self) -> int:
         """Return the number of reruns that have a handler or are about to get one."""

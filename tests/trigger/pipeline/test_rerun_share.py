@@ -64,12 +64,29 @@ def test_reruns_take_half_of_the_handlers_while_messages_wait(shipping, settings
         shipping.until_finished(len(PARKED + RECEIVED))
 
 
-def test_reruns_take_every_handler_of_an_idle_trigger(shipping):
+def test_reruns_take_every_handler_of_an_idle_trigger(shipping, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.rerun_share.QUIET_TIME", 0.0)
     decide_reruns(shipping)
     with shipping.worker(concurrency=4):
         shipping.until(lambda: len(shipping.calls) == 4)
         shipping.permits.release(len(PARKED))
         shipping.until_finished(len(PARKED))
+
+
+def test_reruns_do_not_take_a_gap_between_messages_for_an_empty_queue(shipping, monkeypatch):
+    monkeypatch.setattr("jmsclient.trigger.pipeline.rerun_share.QUIET_TIME", 2 * TIMEOUT)
+    shipping.send(RECEIVED[0])
+    decide_reruns(shipping)
+    with shipping.worker(concurrency=4):
+        try:
+            for count, parcel in enumerate(RECEIVED[1:], 1):
+                shipping.until(lambda count=count: len(shipping.finished) == count)
+                shipping.send(parcel)
+            shipping.until(lambda: shipping.finished == RECEIVED and "?" in shipping.calls)
+            assert shipping.calls.count("?") <= 2
+        finally:
+            shipping.permits.release(len(PARKED))
+        shipping.until_finished(len(PARKED + RECEIVED))
 
 
 def test_single_handler_takes_reruns_and_received_messages_in_turns(shipping):
