@@ -111,12 +111,12 @@ chaos: $(STAMP)  ## run workers through failovers of RabbitMQ, Artemis, Redis an
 soak: $(STAMP)  ## run a service under live traffic, and look for losses and leaks: [ARGS="--minutes 30 --only openwire"]
 	$(BIN)/python -m tests.scenarios.soak $(ARGS)
 
-simulate: SCHEDULES ?= $(if $(AGAINST),2000,1000000)
-simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one, AGAINST=COMMIT compares
+simulate: SCHEDULES ?= $(if $(AGAINST),2000,$(if $(LIVENESS),300,1000000))
+simulate: $(QUICK_STAMP)  ## simulate a million random fault schedules (overnight); SEED=N replays one, AGAINST=COMMIT compares, LIVENESS=1 plays long outages
 ifneq ($(AGAINST),)
 	$(BIN)/python -m tests.scenarios.simulation.against '$(AGAINST)' $(if $(SEED),--seed $(SEED),--schedules $(SCHEDULES))
 else
-	$(BIN)/python -m tests.scenarios.simulation $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
+	$(BIN)/python -m tests.scenarios.simulation$(if $(LIVENESS),.liveness) $(if $(SEED),--seed $(SEED),--first $$(date +%s)000 --schedules $(SCHEDULES) --processes 0)
 endif
 
 # The jar is committed, so that installing needs no compiler. Build it with JDK 17, because a test compares it with such a build.

@@ -12,11 +12,10 @@ import warnings
 from collections.abc import Iterator
 from functools import partial
 
-from greenlet import GreenletExit
-
 from jmsclient.testing.fixture.environment import isolated_settings
 from tests.scenarios.simulation.planted import PLANTED
 from tests.scenarios.simulation.schedule import Schedule
+from tests.scenarios.simulation.scheduler import report_unraisable
 from tests.scenarios.simulation.settings import FEATURES, RARE_PAIRS
 
 
@@ -65,12 +64,6 @@ def run_schedules(arguments: argparse.Namespace) -> Iterator[list[str]]:
     else:
         with multiprocessing.get_context("fork").Pool(arguments.processes or None) as pool:
             yield from pool.imap(partial(run_schedule, arguments), seeds, chunksize=100)
-
-
-def report_unraisable(unraisable) -> None:
-    """Ignore the exception that unwinds the coroutines of a killed worker when they are collected."""
-    if unraisable.exc_type is not GreenletExit:
-        sys.__unraisablehook__(unraisable)
 
 
 def main() -> int:

@@ -30,6 +30,12 @@ class StuckError(Exception):
     """The threads wait for each other, or one of them spins."""
 
 
+def report_unraisable(unraisable) -> None:
+    """Ignore the exception that unwinds the coroutines of a killed worker when they are collected."""
+    if unraisable.exc_type is not GreenletExit:
+        sys.__unraisablehook__(unraisable)
+
+
 @dataclass(eq=False)
 class Process:
     """A group of threads that are killed and frozen together. Its clocks have fixed offsets from the scheduler's time."""
@@ -47,6 +53,8 @@ class Scheduler:
     def __init__(self, random: Random, switching: float) -> None:
         self.now = 0.0
         self.steps = 0
+        self.max_steps = MAX_STEPS
+        self.processes: dict[str, Process] = {}
         self.threads: list[Thread] = []
         self.current: Thread
         self._random = random.random
@@ -81,6 +89,7 @@ class Scheduler:
     def admit(self, thread: Thread, process: Process) -> None:
         thread.process, thread.ident = process, next(self._numbers)
         thread.greenlet = greenlet(thread.bootstrap, self._main_greenlet)
+        self.processes[process.name] = process
         self.threads.append(thread)
         self._ready.append(thread)
 
@@ -89,7 +98,7 @@ class Scheduler:
         if self._closed:  # called by a finalizer after the schedule has ended
             return
         self.steps += 1
-        if self.steps > MAX_STEPS:
+        if self.steps > self.max_steps:
             self._main_greenlet.throw(StuckError(f"{self.current} spins"))
         chance = self._random()
         if chance < self._switching / 20:

@@ -8,6 +8,7 @@ cannot be undone, so a simulation needs its own process.
 from __future__ import annotations
 
 import asyncio
+import base64
 import concurrent.futures
 import queue
 import random
@@ -92,10 +93,14 @@ def _token(size: int = 8) -> str:
     return random.randbytes(size).hex()
 
 
+def _url_token(size: int) -> str:
+    return base64.urlsafe_b64encode(random.randbytes(size)).rstrip(b"=").decode()
+
+
 def _is_dead(name: str | None) -> bool:
     """Return whether the process named HOST:NUMBER is known to be dead. Only its own host can detect that (TR-69)."""
     host = _scheduler.current.process.name.partition(":")[0]
-    return any(thread.process.name == name and thread.process.dead and name.startswith(host) for thread in _scheduler.threads)
+    return name in _scheduler.processes and _scheduler.processes[name].dead and name.startswith(host)
 
 
 SUBSTITUTES = {
@@ -113,8 +118,9 @@ SUBSTITUTES = {
     clock.monotonic: _monotonic,
     asyncio: SimpleNamespace(**{**vars(asyncio), "new_event_loop": lambda: EventLoop(_scheduler)}),
     Future: LibraryFuture,
+    concurrent.futures.wait: _wait,
     concurrent: SimpleNamespace(futures=SimpleNamespace(**{**vars(concurrent.futures), "wait": _wait})),
-    secrets: SimpleNamespace(token_hex=_token),
+    secrets: SimpleNamespace(token_hex=_token, token_urlsafe=_url_token),
     tokens.new_token: _token,
     owner.this_process: lambda: _scheduler.current.process.name,
     owner.is_dead: _is_dead,

@@ -1,0 +1,93 @@
+"""Carries out the incidents of a liveness schedule's plan."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+
+from tests.scenarios.simulation.host import Host
+from tests.scenarios.simulation.liveness.carrier import CLIENT_TIMEOUT
+from tests.scenarios.simulation.liveness.plan import Disruption, Incident
+from tests.scenarios.simulation.liveness.site import Site
+
+GRACE = 30.0
+MAX_NOTICE_DELAY = 20.0
+"""The most seconds that one end of a broken connection takes to notice that."""
+MAX_STUTTER = 0.4
+
+
+def play_incident(site: Site, incident: Incident) -> None:
+    """Cause the incident's faults, and return when the last has ended."""
+    scheduler = site.world.scheduler
+    began = scheduler.now
+    site.world.log("INCIDENT", incident)
+    _begin_outage(site, incident)
+    ends = [began + incident.seconds]
+    for disruption in incident.disruptions:
+        scheduler.sleep(max(0.0, began + disruption.at - scheduler.now))
+        ends.append(scheduler.now + _disrupt(site, disruption))
+        site.disturbed_until = max(site.disturbed_until, ends[-1])
+    scheduler.sleep(max(0.0, ends[0] - scheduler.now))
+    site.carrier.end_outage()
+    scheduler.sleep(max(CLIENT_TIMEOUT * (incident.outage == "hangs"), max(ends) - scheduler.now, 0.0))
+    while any(host.pending_commands for host in site.hosts):
+        scheduler.sleep(1.0)
+    if incident.disruptions or site.disturbed_until == math.inf:
+        site.disturbed_until = scheduler.now
+    site.world.log("INCIDENT ends")
+
+
+def slow_down(site: Site, host: Host, seconds: float) -> None:
+    """Starve the host of processor time, so that it runs only for moments."""
+    world = site.world
+    end = world.scheduler.now + seconds
+
+    def stutter() -> None:
+        while world.scheduler.now < end:
+            pause = world.random.uniform(0, MAX_STUTTER)
+            host.process.frozen_until = max(host.process.frozen_until, world.scheduler.now + pause)
+            world.scheduler.sleep(pause + world.latency())
+
+    world.after(0, stutter)
+
+
+def _begin_outage(site: Site, incident: Incident) -> None:
+    world = site.world
+    end = world.scheduler.now + incident.seconds
+    if incident.outage not in ("none", "one_error"):
+        site.disturbed_until = math.inf
+    match incident.outage:
+        case "no_history":
+            for host in site.hosts:
+                host.history.unavailable_until = end
+        case "no_broker":
+            site.broker.unavailable_until = end
+            for connection in tuple(site.broker.connections.values()):
+                connection.link.cut()
+        case "slow_host":
+            slow_down(site, world.random.choice(site.hosts), incident.seconds)
+        case _:
+            site.carrier.begin_outage(incident.outage)
+
+
+def _disrupt(site: Site, disruption: Disruption) -> float:
+    """Begin a disruption, and return the seconds for which it may last."""
+    host = _target(site, disruption)
+    site.world.log("FAULT", disruption.kind, host.process.name)
+    if disruption.kind == "kill":
+        host.kill()
+        return 3.0
+    if disruption.kind == "cut":
+        delay = site.world.random.uniform(0, MAX_NOTICE_DELAY)
+        if host.link is not None:
+            host.link.cut(*site.world.random.choice(((0, 0), (delay, 0), (0, delay), (0, delay))))
+        return delay
+    for each in site.hosts if disruption.kind == "deploy" else [host]:
+        each.command(partial(each.restart, GRACE))
+    return GRACE
+
+
+def _target(site: Site, disruption: Disruption) -> Host:
+    if disruption.host == "active":
+        return next((host for host in site.hosts if host.trigger and host.trigger.role == "active"), site.hosts[0])
+    return next(host for host in site.hosts if host.name == disruption.host)
