@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from jmsclient import InDoubtError, Status, TransientError, Worker
-from jmsclient.errors import InvalidDestinationError, ResourceAllocationError
+from jmsclient.errors import ConnectionLostError, InvalidDestinationError, RequestTimeoutError, ResourceAllocationError
 from jmsclient.history.replica_leases import LEASE_TTL
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
@@ -173,6 +173,51 @@ def test_replica_waits_after_a_reconnect_until_the_broker_has_dropped_its_old_co
     assert (deployment.runs, deployment.consumers(), trigger.role) == ([], 1, "active")
     old_consumer.close()
     deployment.run_until(lambda: deployment.runs == [("a", 0)])
+
+
+def fail_counts(monkeypatch, trigger, error):
+    def fail(*_):
+        raise error("no count")
+
+    monkeypatch.setattr(replica_of(trigger)._source._transport, "source_status", fail)
+
+
+@pytest.mark.parametrize("error", [ConnectionLostError, RequestTimeoutError])
+@pytest.mark.parametrize("fails_at_once", [False, True])
+def test_failed_count_does_not_end_the_wait_for_the_old_consumer(deployment, monkeypatch, error, fails_at_once):
+    trigger = deployment.start("a", url=f"{deployment.url}?reconnect=yes")
+    replica = replica_of(trigger)
+    old_consumer = deployment.connection.create_session().create_consumer("orders", selector="customer = 'Grace'")
+    if fails_at_once:
+        fail_counts(monkeypatch, trigger, error)
+    simulate_connection_loss(replica._gate.present._session.transport)
+    deployment.send([0])
+    deployment.run_until(lambda: replica._gate.has_reconnected or replica._gate.consumer is None or deployment.runs)
+    deployment.run_for(3)
+    fail_counts(monkeypatch, trigger, error)
+    deployment.run_for(3)
+    assert (replica._gate.present, deployment.runs) == (None, [])
+    monkeypatch.undo()
+    old_consumer.close()
+    deployment.run_until(lambda: deployment.runs == [("a", 0)])
+
+
+def test_standby_that_loses_its_connection_during_a_count_takes_nothing_over(deployment, monkeypatch):
+    first, second = (deployment.start(name) for name in "ab")
+    monkeypatch.setattr(replica_of(first), "step", lambda: None)
+    fail_counts(monkeypatch, second, ConnectionLostError)
+    deployment.run_for(UNCOUNTED_TIMEOUT + 5)
+    assert second.role == "standby"
+
+
+def test_replica_that_took_over_without_a_count_learns_that_it_is_the_sole_consumer(deployment, monkeypatch):
+    _, second = (deployment.start(name) for name in "ab")
+    fail_counts(monkeypatch, second, RequestTimeoutError)
+    deployment.workers["a"].stop()
+    deployment.run_until(lambda: second.role == "active")
+    monkeypatch.undo()
+    deployment.run_for(3)
+    assert replica_of(second).client.held.is_sole_consumer
 
 
 def test_stop_releases_a_lease_that_the_history_has_just_lost(deployment, monkeypatch):
